@@ -18,4 +18,4 @@ mod roles;
 pub use self::authorize::testing;
 pub use self::authorize::{Attributes, Decision, ResourceRequest, authorize, denial};
 pub use self::escalation::RoleEscalation;
-pub use self::impersonation::{Impersonation, impersonation};
+pub use self::impersonation::{Constrained, Impersonation, impersonation};

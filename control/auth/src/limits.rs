@@ -31,3 +31,5 @@ pub const CERTIFICATE_BACKDATING_MAX: Duration = Duration::from_secs(24 * 60 * 6
 /// Retired CAs whose clients can still verify the servers. Clients of older ones need the current
 /// CA.
 pub const FORMER_CAS_MAX: usize = 4;
+/// Size of a refusal that repeats what a client without credentials has sent. A longer one is cut.
+pub(crate) const STRANGER_MESSAGE_SIZE_MAX: usize = 1024;

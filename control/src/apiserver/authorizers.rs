@@ -8,6 +8,7 @@ use std::error::Error;
 use kontiki_auth::authorization::chain::{Authorizer, Webhook};
 use kontiki_auth::authorization::{Attributes, Decision, chain};
 use kontiki_kinds::catalog::User;
+use kontiki_schema::typed::authorization_v1::SubjectAccessReview;
 use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -25,8 +26,16 @@ pub(crate) struct WebhookClient {
     cache: Mutex<HashMap<[u8; 32], Cached>>,
 }
 
+/// What a webhook says about a request.
+#[derive(Clone, Default)]
+pub(crate) struct Opinion {
+    /// `None` leaves it to the next authorizer.
+    pub verdict: Option<Decision>,
+    pub reason: Option<String>,
+}
+
 struct Cached {
-    verdict: Option<Decision>,
+    opinion: Opinion,
     at: Instant,
 }
 
@@ -56,32 +65,32 @@ pub(crate) async fn connect(authorizers: &[Authorizer]) -> Result<Chain, String>
 }
 
 impl WebhookClient {
-    /// `None` if the webhook has no opinion.
-    pub(crate) async fn ask(&self, user: &User, request: &Attributes<'_>) -> Option<Decision> {
-        self.verdict(&chain::review(user, request)).await.unwrap_or_else(|error| {
+    pub(crate) async fn ask(&self, user: &User, request: &Attributes<'_>) -> Opinion {
+        self.opinion(&chain::review(user, request)).await.unwrap_or_else(|error| {
             tracing::warn!(webhook = self.settings.name, %error, "an authorization webhook failed");
-            self.settings.on_failure()
+            Opinion { verdict: self.settings.on_failure(), reason: None }
         })
     }
 
-    async fn verdict(
-        &self,
-        review: &Value,
-    ) -> Result<Option<Decision>, Box<dyn Error + Send + Sync>> {
+    async fn opinion(&self, review: &Value) -> Result<Opinion, Box<dyn Error + Send + Sync>> {
         if !self.settings.matches(review)? {
-            return Ok(None);
+            return Ok(Opinion::default());
         }
 
         let body = review.to_string().into_bytes();
         let key: [u8; 32] = Sha256::digest(&body).into();
-        if let Some(Cached { verdict, at }) = self.cache.lock().get(&key)
-            && at.elapsed() < self.settings.ttl(verdict.as_ref())
+        if let Some(Cached { opinion, at }) = self.cache.lock().get(&key)
+            && at.elapsed() < self.settings.ttl(opinion.verdict.as_ref())
         {
-            return Ok(verdict.clone());
+            return Ok(opinion.clone());
         }
 
         let response = self.webhook.post(&body, self.settings.timeout.0).await?;
-        let verdict = chain::verdict(&response);
+        let reason = SubjectAccessReview::of(&response).status().reason();
+        let opinion = Opinion {
+            verdict: chain::verdict(&response),
+            reason: (!reason.is_empty()).then(|| reason.to_owned()),
+        };
 
         let mut cache = self.cache.lock();
         if cache.len() >= limits::CACHED_VERDICTS_MAX {
@@ -90,10 +99,10 @@ impl WebhookClient {
         cache.insert(
             key,
             Cached {
-                verdict: verdict.clone(),
+                opinion: opinion.clone(),
                 at: Instant::now(),
             },
         );
-        Ok(verdict)
+        Ok(opinion)
     }
 }

@@ -283,6 +283,7 @@ impl HttpServer {
             pki: join.pki.clone(),
             controllers,
             requests: requests.clone(),
+            started: crate::clock::timestamp(),
             metrics_sources: Mutex::default(),
             survey: Mutex::default(),
             shutdown: shutdown.clone(),

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
 
+mod access;
 mod admission;
 mod admission_reviews;
 mod aggregation;

@@ -2,13 +2,14 @@
 
 use kontiki_kinds::catalog::User;
 use kontiki_kinds::catalog::selector::FieldSelector;
-use kontiki_schema::status::ApiError;
+use kontiki_schema::status::{ApiError, truncated};
 
 use super::node::{self, BoundPods};
 use super::rbac::Roles;
 use super::roles::BUILT_IN;
 use crate::authentication::user;
 use crate::authentication::user::{ANONYMOUS, MASTERS};
+use crate::limits;
 
 /// The attributes of a request that authorization depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,13 +107,18 @@ pub fn authorize(
     }
 }
 
-/// The error for a denied request: 401 for anonymous users, who may log in, otherwise 403 with
-/// Kubernetes' message.
+/// The error for a denied request: 403 with Kubernetes' message.
 pub fn denial(user: &User, request: &Attributes<'_>, why: &str) -> ApiError {
-    if user.name == ANONYMOUS {
-        return ApiError::unauthorized();
+    let mut error = forbidden(user, request, why);
+    // A stranger must not make the server hold large answers.
+    if user.name == ANONYMOUS && error.message.len() > limits::STRANGER_MESSAGE_SIZE_MAX {
+        error.message = truncated(&error.message, limits::STRANGER_MESSAGE_SIZE_MAX).into_owned();
+        error.details = None;
     }
+    error
+}
 
+fn forbidden(user: &User, request: &Attributes<'_>, why: &str) -> ApiError {
     let who = &user.name;
     let colon = if why.is_empty() { "" } else { ": " };
     match request {
@@ -207,10 +213,10 @@ mod tests {
             ("head", "/readyz", 200),
             ("get", "/readyz/ping", 200),
             ("get", "/version", 200),
-            ("post", "/version", 401),
-            ("get", "/healthzz", 401),
-            ("get", "/api", 401),
-            ("get", "/metrics", 401),
+            ("post", "/version", 403),
+            ("get", "/healthzz", 403),
+            ("get", "/api", 403),
+            ("get", "/metrics", 403),
         ] {
             let code = refused(&anonymous, &path(verb, url)).map_or(200, |error| error.code);
             assert_eq!(code, expected, "{verb} {url}");
@@ -219,7 +225,7 @@ mod tests {
             refused(&anonymous, &on("get", ":default:pods:p"))
                 .unwrap()
                 .code,
-            401
+            403
         );
     }
 

@@ -1,13 +1,18 @@
 //! Impersonation (`kubectl --as`), for users with the `impersonate` verb on the requested identity.
+//! [`Constrained`] impersonation has narrower rights.
+
+mod constrained;
 
 use http::HeaderMap;
 use kontiki_kinds::catalog::User;
 use kontiki_rules::names::{dns1123_label, dns1123_subdomain};
-use kontiki_schema::status::ApiError;
+use kontiki_schema::status::{ApiError, truncated};
 use percent_encoding::percent_decode_str;
 
+pub use self::constrained::Constrained;
 use super::{Attributes, ResourceRequest};
 use crate::authentication::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, service_account};
+use crate::limits;
 
 /// The identity that a request acts as.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,17 +78,11 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
         let is_partial = headers
             .keys()
             .any(|header| header.as_str().starts_with("impersonate-"));
-        let error =
-            || ApiError::bad_request("requested groups or uid without impersonating a user");
+        let error = || without_user(uid.first().map_or("", String::as_str), &requested_groups);
         return if is_partial { Err(error()) } else { Ok(None) };
     };
 
-    let account = name
-        .strip_prefix("system:serviceaccount:")
-        .and_then(|rest| rest.split_once(':'))
-        .filter(|(namespace, account)| {
-            dns1123_label(namespace).is_none() && dns1123_subdomain(account).is_none()
-        });
+    let account = account_of(&name);
     let mut parts = vec![match account {
         Some((namespace, account)) => ("serviceaccounts", namespace.to_owned(), account.to_owned()),
         None => ("users", String::new(), name.clone()),
@@ -128,6 +127,31 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
         extra: extra.collect(),
     };
     Ok(Some(Impersonation { user, parts }))
+}
+
+/// Namespace and name, if a ServiceAccount can have this user name.
+fn account_of(user: &str) -> Option<(&str, &str)> {
+    let (namespace, name) = user
+        .strip_prefix("system:serviceaccount:")?
+        .split_once(':')?;
+    let is_valid = dns1123_label(namespace).is_none() && dns1123_subdomain(name).is_none();
+    is_valid.then_some((namespace, name))
+}
+
+/// Upstream prints its struct. Extra values are not repeated here.
+fn without_user(uid: &str, groups: &[String]) -> ApiError {
+    let quoted: Vec<String> = groups.iter().map(|group| format!("{group:?}")).collect();
+    let groups = if quoted.is_empty() {
+        "(nil)".to_owned()
+    } else {
+        format!("{{{}}}", quoted.join(", "))
+    };
+
+    let message = format!(
+        "requested &user.DefaultInfo{{Name:\"\", UID:{uid:?}, Groups:[]string{groups}, \
+         Extra:map[string][]string(nil)}} without impersonating a user name"
+    );
+    ApiError::bad_request(truncated(&message, limits::STRANGER_MESSAGE_SIZE_MAX))
 }
 
 #[cfg(test)]

@@ -32,6 +32,17 @@ pub struct Event {
 impl Event {
     /// The line of the log, with only those objects that the level allows.
     pub fn line(&self, recording: &Recording, stage: Stage, now: Timestamp) -> Vec<u8> {
+        self.constrained_line(None, recording, stage, now)
+    }
+
+    /// [`Self::line`], with the constraint under which the user has impersonated another.
+    pub(crate) fn constrained_line(
+        &self,
+        constraint: Option<&str>,
+        recording: &Recording,
+        stage: Stage,
+        now: Timestamp,
+    ) -> Vec<u8> {
         let shown = |level: Level, object: &Value| {
             let mut object = if recording.level >= level {
                 object.clone()
@@ -69,6 +80,7 @@ impl Event {
             "verb": self.verb,
             "user": self.user.info(),
             "impersonatedUser": self.impersonated.as_ref().map(User::info),
+            "authenticationMetadata": constraint.map(|name| json!({"impersonationConstraint": name})),
             "sourceIPs": self.source_ips,
             "userAgent": self.user_agent,
             "objectRef": reference,

@@ -43,6 +43,7 @@ pub(super) struct Trail {
 #[derive(Default)]
 struct State {
     event: Event,
+    impersonation_constraint: Option<String>,
     request: Captured,
     response: Captured,
     has_panicked: bool,
@@ -119,8 +120,10 @@ impl Trail {
         Some(Arc::new(trail))
     }
 
-    pub(super) fn impersonates(&self, user: &User) {
-        self.state.lock().event.impersonated = Some(user.clone());
+    pub(super) fn impersonates(&self, user: &User, constraint: Option<String>) {
+        let mut state = self.state.lock();
+        state.event.impersonated = Some(user.clone());
+        state.impersonation_constraint = constraint;
     }
 
     pub(super) fn panicked(&self) {
@@ -187,10 +190,14 @@ impl Trail {
 
     fn write(&self, stage: Stage) {
         if !self.recording.omit_stages.contains(&stage) {
-            let event = &mut self.state.lock().event;
-            event.annotations = self.annotations.all();
-            self.sink
-                .write(&event.line(&self.recording, stage, Timestamp::now()));
+            let mut state = self.state.lock();
+            state.event.annotations = self.annotations.all();
+            let constraint = state.impersonation_constraint.as_deref();
+            let line =
+                state
+                    .event
+                    .constrained_line(constraint, &self.recording, stage, Timestamp::now());
+            self.sink.write(&line);
         }
     }
 }
@@ -202,6 +209,7 @@ impl Drop for Trail {
             request,
             response,
             has_panicked,
+            ..
         } = self.state.get_mut();
         if request.is_truncated || response.is_truncated {
             self.annotations.set("audit.k8s.io/truncated", "true");

@@ -103,6 +103,11 @@ impl HttpServer {
             response = gzip::compress(response).await;
         }
 
+        // hyper would send it over HTTP/2, where clients take that for an error of the protocol.
+        if method == Method::HEAD && error.is_some() {
+            *response.body_mut() = Body::empty();
+        }
+
         self.inner.pace.announce(uri.path(), response.headers_mut());
         if exchange.certified_node().is_some() {
             self.inner.identity.announce(response.headers_mut());
@@ -326,11 +331,15 @@ impl HttpServer {
                 .set("authentication.k8s.io/stale-token", note);
         }
 
-        let impersonated = self.inner.gate.impersonate(&caller, &parts.headers).await?;
-        if let (Some(trail), Some(user)) = (trail, &impersonated) {
-            trail.impersonates(user);
+        let impersonated = self
+            .inner
+            .gate
+            .impersonate(&caller, &parts.headers, request)
+            .await?;
+        if let (Some(trail), Some((user, constraint))) = (trail, &impersonated) {
+            trail.impersonates(user, constraint.clone());
         }
-        Ok((impersonated.unwrap_or(caller), credentials))
+        Ok((impersonated.map_or(caller, |(user, _)| user), credentials))
     }
 
     /// Gives up on a request whose response has not started by its timeout. A write may still take

@@ -59,6 +59,8 @@ impl Documents {
         match found {
             Route::Health => Ok(self.monitoring.health(call).await),
             Route::Metrics => Ok(self.monitoring.metrics()),
+            Route::HealthMetrics => Ok(self.monitoring.health_metrics().await),
+            Route::Status => Ok(self.monitoring.status()),
             Route::OpenIdConfiguration => plain(token::openid_configuration()),
             Route::OpenIdKeys => {
                 let keys = respond::encoded(&self.signing_key.key_set());

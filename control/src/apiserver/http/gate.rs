@@ -3,6 +3,7 @@
 
 mod access;
 pub(super) mod certificates;
+mod impersonation;
 mod ingress_secrets;
 pub(super) mod providers;
 mod reviews;

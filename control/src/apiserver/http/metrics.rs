@@ -110,6 +110,8 @@ impl<'a> Labels<'a> {
         let subresource = match route {
             Route::Health => "/healthz",
             Route::Metrics => "/metrics",
+            Route::HealthMetrics => "/metrics/slis",
+            Route::Status => "/statusz",
             Route::Version => "/version",
             Route::OpenIdConfiguration => "/.well-known/openid-configuration",
             Route::OpenIdKeys => "/openid/v1/jwks",

@@ -6,6 +6,7 @@ pub(super) mod scrape;
 
 use std::sync::Arc;
 
+use k8s_openapi::jiff::Timestamp;
 use kontiki_auth::pki::ClusterPki;
 use kontiki_controllers::watchdog::Watchdog;
 use parking_lot::Mutex;
@@ -24,4 +25,5 @@ pub(crate) struct Monitoring {
     pub metrics_sources: Mutex<Vec<scrape::MetricsSource>>,
     pub survey: Mutex<Option<overview::Survey>>,
     pub shutdown: CancellationToken,
+    pub started: Timestamp,
 }

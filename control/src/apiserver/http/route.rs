@@ -20,6 +20,10 @@ pub(crate) enum Route {
     /// `/healthz`, `/livez`, `/readyz` and their subpaths.
     Health,
     Metrics,
+    /// `/metrics/slis`.
+    HealthMetrics,
+    /// `/statusz`.
+    Status,
     Version,
     /// `/.well-known/openid-configuration`.
     OpenIdConfiguration,
@@ -62,6 +66,8 @@ pub(crate) fn route(path: &str) -> Route {
         [] => Route::Root,
         ["healthz" | "livez" | "readyz", ..] => Route::Health,
         ["metrics"] => Route::Metrics,
+        ["metrics", "slis"] => Route::HealthMetrics,
+        ["statusz"] => Route::Status,
         ["version"] => Route::Version,
         [".well-known", "openid-configuration"] => Route::OpenIdConfiguration,
         ["openid", "v1", "jwks"] => Route::OpenIdKeys,

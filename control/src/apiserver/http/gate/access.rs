@@ -12,9 +12,7 @@ use kontiki_auth::authentication::token::ISSUER;
 use kontiki_auth::authentication::{Credentials, bearer_token, user};
 use kontiki_auth::authorization::chain::Authorizer;
 use kontiki_auth::authorization::node::NoPods;
-use kontiki_auth::authorization::{
-    Attributes, Decision, ResourceRequest, authorize, denial, impersonation,
-};
+use kontiki_auth::authorization::{Attributes, Decision, ResourceRequest, authorize, denial};
 use kontiki_auth::join_token;
 use kontiki_kinds::catalog::{User, kind};
 use kontiki_schema::status::ApiError;
@@ -23,6 +21,7 @@ use serde_json::Value;
 use super::Gate;
 use super::ingress_secrets::secret_of;
 use crate::apiserver::api::{ObjectKey, cache_key, core_kind};
+use crate::apiserver::authorizers::Opinion;
 use crate::apiserver::http::{Peer, websocket};
 use crate::apiserver::watch_cache::WatchCache;
 use crate::clock;
@@ -146,24 +145,6 @@ impl Gate {
         Some(with_credentials(user))
     }
 
-    /// The user that the caller asks to act as, if any.
-    ///
-    /// # Errors
-    /// 403 if the caller may not.
-    pub(crate) async fn impersonate(
-        &self,
-        caller: &User,
-        headers: &HeaderMap,
-    ) -> Result<Option<User>, ApiError> {
-        let Some(impersonation) = impersonation(headers)? else {
-            return Ok(None);
-        };
-        for request in impersonation.requests() {
-            self.authorize(caller, &request).await?;
-        }
-        Ok(Some(impersonation.user))
-    }
-
     /// The user of these credentials; `None` if the token's account or bound object was deleted.
     pub(crate) async fn user_of(
         &self,
@@ -193,7 +174,7 @@ impl Gate {
     }
 
     /// # Errors
-    /// 401 or 403 if the user is not authorized.
+    /// 403 if the user is not authorized.
     pub(crate) async fn authorize(
         &self,
         user: &User,
@@ -212,7 +193,18 @@ impl Gate {
         user: &User,
         request: &Attributes<'_>,
     ) -> Result<Decision, ApiError> {
+        Ok(self.explain(user, request).await?.0)
+    }
+
+    /// [`Self::decide`], with the reason that a webhook has given for allowing the request.
+    pub(super) async fn explain(
+        &self,
+        user: &User,
+        request: &Attributes<'_>,
+    ) -> Result<(Decision, Option<String>), ApiError> {
         let mut decision = Decision::Denied(String::new());
+        // Of the webhooks that have no opinion.
+        let mut reasons = Vec::new();
         let is_node = user::node_name(user).is_some();
 
         for authorizer in self.authorizers.iter() {
@@ -226,8 +218,10 @@ impl Gate {
                 }
                 // No webhook can lock administrators out.
                 Authorizer::Webhook(webhook) if !user::is_in(user, user::MASTERS) => {
-                    if let Some(verdict) = webhook.ask(user, request).await {
-                        return Ok(verdict);
+                    let Opinion { verdict, reason } = webhook.ask(user, request).await;
+                    match verdict {
+                        Some(verdict) => return Ok((verdict, reason)),
+                        None => reasons.extend(reason),
                     }
                 }
                 Authorizer::Node | Authorizer::Rbac | Authorizer::Webhook(_) => {}
@@ -236,7 +230,13 @@ impl Gate {
                 break;
             }
         }
-        Ok(decision)
+
+        if let Decision::Denied(why) = &mut decision
+            && why.is_empty()
+        {
+            *why = reasons.join("\n");
+        }
+        Ok((decision, None))
     }
 
     /// Decides by roles and, for node agents, by the pods on their node.

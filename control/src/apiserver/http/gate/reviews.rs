@@ -91,8 +91,10 @@ impl Gate {
         review::check(spec, None)?;
         let review = AccessReview::new(spec);
         let request = review.attributes();
-        Ok(match self.decide(user, &request).await? {
-            Decision::Allowed => match self.api.admission().policy().reason(user, &request) {
+        let (decision, reason) = self.explain(user, &request).await?;
+        let roles = self.api.admission().policy();
+        Ok(match decision {
+            Decision::Allowed => match reason.or_else(|| roles.reason(user, &request)) {
                 Some(reason) => json!({"allowed": true, "reason": reason}),
                 None => json!({"allowed": true}),
             },

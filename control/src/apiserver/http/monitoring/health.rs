@@ -9,6 +9,7 @@ use std::time::Instant;
 use axum::body::Body;
 use http::header::X_CONTENT_TYPE_OPTIONS;
 use http::{HeaderValue, Response, StatusCode};
+use kontiki_encodings::metrics::Page;
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::catalog::core::component_status;
 use kontiki_kinds::verbs::list::ListOptions;
@@ -19,7 +20,7 @@ use crate::apiserver::api::List;
 use crate::apiserver::http::resources::objects::response_format;
 use crate::apiserver::http::{Call, HandlerResult, respond};
 use crate::apiserver::watch_cache::{Entry, Filter};
-use crate::limits;
+use crate::{clock, limits};
 
 const CONTROLLERS: &str = "controllers";
 const ETCD: &str = "etcd";
@@ -108,6 +109,37 @@ impl Monitoring {
             .headers_mut()
             .insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         response
+    }
+
+    /// `/metrics/slis`. The checks run now, where upstream shows their last results.
+    pub(crate) async fn health_metrics(&self) -> Response<Body> {
+        let mut page = Page::default();
+        page.family(
+            "kubernetes_healthcheck",
+            "1 if a health check passes, otherwise 0.",
+        );
+
+        // Readiness includes the checks of the other endpoints.
+        for name in checks("readyz") {
+            let value = f64::from(u8::from(self.check(name).await.is_ok()));
+            for endpoint in ["healthz", "livez", "readyz"] {
+                if checks(endpoint).contains(&name) {
+                    page.add(&[("name", name), ("type", endpoint)], value);
+                }
+            }
+        }
+        respond::text(StatusCode::OK, page.into_text())
+    }
+
+    /// `/statusz`, for people to read.
+    pub(crate) fn status(&self) -> Response<Body> {
+        let up_s = clock::timestamp().duration_since(self.started).as_secs();
+        let text = format!(
+            "apiserver statusz\n\nStarted: {:.0}\nUp: {up_s} s\nBinary version: {}\n",
+            self.started,
+            kontiki_rules::GIT_VERSION
+        );
+        respond::text(StatusCode::OK, text)
     }
 
     pub(crate) async fn component_statuses(
