@@ -21,9 +21,10 @@ const FIGURES: &str = "benches/figures";
 /// Packages that write committed files.
 const GENERATORS: [&str; 2] = ["kontiki-api-generator", "kontiki-openapi-generator"];
 /// Add new scripts to these lists.
-const PYTHON_SCRIPTS: [&str; 10] = [
+const PYTHON_SCRIPTS: &[&str] = &[
     FIGURES,
     "tests/add_ons",
+    "tests/admission",
     "tests/conformance",
     "tests/containerd",
     "tests/controllers",

@@ -77,6 +77,8 @@ cargo xtask <command>
                    (needs Go)
   controller-test [--count N] [--seed N]  compare the controllers and the scheduler with Kubernetes', in 500 generated
                    stories (needs micromamba)
+  admission-test [--part NAME]  compare what webhooks and policies see and do with Kubernetes, and run CEL's conformance
+                   tests on both (needs Go and micromamba)
   identity-test [--minutes M | --seed N]  compare generated certificates with Go, and generated signing requests with
                    Kubernetes, for an hour (needs Go and micromamba)
   program-test     run PostgreSQL, systemd, buildah, OpenVPN, strace, the node exporter and rsyslog in pods
@@ -141,6 +143,7 @@ fn main() -> ExitCode {
         "identity-test" => generators::identities(&rest),
         "pod-test" => pods::test(&rest),
         "controller-test" => pods::test_controllers(&rest),
+        "admission-test" => pods::test_admission(&rest),
         "plan-test" => pods::test_plans(&rest),
         "program-test" => pods::test_programs(&rest),
         "add-ons" => pods::test_add_ons(&rest),

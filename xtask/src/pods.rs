@@ -2,10 +2,9 @@
 //! runc, and compares what can be seen. `cargo xtask program-test` runs real programs in pods, and
 //! `cargo xtask add-ons` the add-ons that people install first. `cargo xtask plan-test` compares
 //! generated plans with what kubectl and Helm then do, and `cargo xtask controller-test` the
-//! controllers with those of Kubernetes.
+//! controllers with those of Kubernetes. `cargo xtask admission-test` does so for admission.
 //!
-//! The work is done in `tests/pods`, `tests/add_ons`, `tests/plan` and `tests/controllers`, which
-//! also read the arguments.
+//! The work is done in the suites' folders in `tests/`, whose scripts also read the arguments.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -52,10 +51,18 @@ pub fn test_plans(rest: &[String]) -> Result<(), Failure> {
 }
 
 pub fn test_controllers(rest: &[String]) -> Result<(), Failure> {
+    compare_control_planes("controllers/compare.py", rest)
+}
+
+pub fn test_admission(rest: &[String]) -> Result<(), Failure> {
+    compare_control_planes("admission/compare.py", rest)
+}
+
+fn compare_control_planes(name: &str, rest: &[String]) -> Result<(), Failure> {
     setup::ensure(setup::TESTS)?;
 
     let upstream = pinned::from_conda_forge(pinned::KUBERNETES_SERVER, "kube-apiserver")?;
-    run(&mut script("controllers/compare.py", &[upstream], rest)?)
+    run(&mut script(name, &[upstream], rest)?)
 }
 
 fn prepare() -> Result<(), Failure> {
