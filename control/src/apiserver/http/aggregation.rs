@@ -7,6 +7,7 @@
 //! Discovery never waits for such a server. It shows what [`availability`] has last fetched.
 
 mod availability;
+mod resources;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,6 +47,8 @@ pub(crate) struct ApiService {
 pub(super) struct Published {
     /// An `APIResourceList`.
     pub(super) resources: Value,
+    /// The same from its aggregated discovery, which is preferred.
+    pub(super) aggregated: Option<Vec<Value>>,
     /// The path and query of its OpenAPI v3 document, if it has one.
     pub(super) openapi_url: Option<String>,
 }

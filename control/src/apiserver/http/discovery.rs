@@ -222,18 +222,15 @@ fn legacy_subresource(kind: &Kind, sub: &Subresource) -> Value {
 /// Aggregated discovery of `/api` or `/apis`.
 pub(super) fn aggregated(catalog: &Catalog, groups: &[Group<'_>], api_version: &str) -> Value {
     let version = |group: &str, version: &Version<'_>| {
-        let (resources, freshness) = match version.remote.map(ApiService::published) {
-            None => (
-                aggregated_resources(catalog, group, version.name),
-                "Current",
-            ),
-            Some(Some(published)) => (
-                remote_resources(&published.resources, group, version.name),
-                "Current",
-            ),
-            Some(None) => (Vec::new(), "Stale"),
+        let resources = match version.remote.map(ApiService::published) {
+            None => aggregated_resources(catalog, group, version.name),
+            Some(Some(published)) => match &published.aggregated {
+                Some(resources) => resources.clone(),
+                None => remote_resources(&published.resources, group, version.name),
+            },
+            Some(None) => return json!({"version": version.name, "freshness": "Stale"}),
         };
-        json!({"version": version.name, "resources": resources, "freshness": freshness})
+        json!({"version": version.name, "resources": resources, "freshness": "Current"})
     };
 
     let item = |group: &Group<'_>| {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
+use http::header::ACCEPT;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use kontiki_auth::authentication::user::{APISERVER, MASTERS};
@@ -23,7 +24,7 @@ use kontiki_schema::typed::apiregistration_v1 as v1;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Aggregator, ApiService, ApiServices, Published, name_user};
+use super::{Aggregator, ApiService, ApiServices, Published, name_user, resources};
 use crate::apiserver::api::{ObjectKey, WriteOptions};
 use crate::apiserver::http::backends::services::SERVICE_NAME_LABEL;
 use crate::apiserver::watch_cache::{Entry, Watcher};
@@ -158,7 +159,12 @@ impl Aggregator {
 
     async fn fetch_published(&self, service: &ApiService) -> Result<Published, String> {
         let path = format!("apis/{}/{}", service.group(), service.version());
-        let resources = self.fetch(service, &format!("/{path}")).await?;
+        let list = self.fetch(service, &format!("/{path}")).await?;
+        let groups = self.fetch(service, "/apis").await.unwrap_or_default();
+        let aggregated = resources::of(&groups, service.group(), service.version());
+        if list.is_null() && aggregated.is_none() {
+            return Err(format!("the response from /{path} is not JSON"));
+        }
 
         // A server without OpenAPI is available all the same.
         let index = self.fetch(service, "/openapi/v3").await.unwrap_or_default();
@@ -170,13 +176,16 @@ impl Aggregator {
                 None => format!("/openapi/v3/{path}"),
             });
         Ok(Published {
-            resources,
+            resources: list,
+            aggregated,
             openapi_url,
         })
     }
 
+    /// `null` if the body is not JSON.
     async fn fetch(&self, service: &ApiService, path: &str) -> Result<Value, String> {
         let mut request = Request::get(path)
+            .header(ACCEPT, resources::ACCEPT)
             .body(Body::empty())
             .map_err(|error| error.to_string())?;
         let own = User::new(APISERVER, vec![MASTERS.to_owned()]);
@@ -196,7 +205,7 @@ impl Aggregator {
                 .await
                 .map_err(|error| error.to_string())?
                 .to_bytes();
-            serde_json::from_slice(&bytes).map_err(|error| error.to_string())
+            Ok(serde_json::from_slice(&bytes).unwrap_or_default())
         };
 
         let fetched = tokio::time::timeout(limits::AGGREGATED_DISCOVERY_TIMEOUT, fetching).await;
