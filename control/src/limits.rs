@@ -36,6 +36,8 @@ pub const WATCH_WINDOW_BYTES_MAX: usize = 16 << 20;
 /// Older changes are dropped. Otherwise every resource that changes at all would fill its window in
 /// the end.
 pub const WATCH_WINDOW_AGE_MAX: Duration = Duration::from_secs(300);
+/// How far before its first list a cache fetches changes for a watch. Older starts get 410 Expired.
+pub(crate) const BACKFILL_REVISIONS_MAX: i64 = 8192;
 /// Changes that are kept at any age, so that watches of a quiet resource resume without a list.
 pub const WATCH_WINDOW_CHANGES_MIN: usize = 100;
 /// Slots for the revisions of recent writes. Objects that share one are read from the store more

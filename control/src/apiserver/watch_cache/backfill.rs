@@ -21,6 +21,10 @@ impl WatchCache {
 
     /// Tries to make the window complete after `revision`. If that fails, a watch gets 410.
     pub(crate) async fn backfill(&self, revision: i64) {
+        if self.listed_revision() - revision > limits::BACKFILL_REVISIONS_MAX {
+            return;
+        }
+
         // Single-flight: after a failover, many watchers arrive with about the same revision.
         let _running = self.backfilling.lock().await;
         let Some((until, cluster_id)) = self.gap_after(revision) else {
@@ -34,9 +38,9 @@ impl WatchCache {
         );
         let replay = past.replay(cluster_id, revision, until);
         match tokio::time::timeout(limits::CACHE_WAIT, replay).await {
-            Ok(true) => self.state.write().prepend(&mut past.state.write()),
+            Ok(Ok(())) => self.state.write().prepend(&mut past.state.write()),
             // Usually the revision has been compacted. A later one may still work.
-            Ok(false) => {}
+            Ok(Err(_)) => {}
             // Listing again costs the other watchers less than waiting in turn.
             Err(_) => self.state.write().may_backfill = false,
         }

@@ -107,16 +107,39 @@ impl WatchCache {
         std::future::pending().await
     }
 
-    /// Fills a new cache as of `from`, and follows the store. Returns whether it has reached `until`.
-    pub(super) async fn replay(&self, cluster_id: u64, from: i64, until: i64) -> bool {
-        if self.load(cluster_id, from).await.is_err() {
-            return false;
-        }
+    /// Fills a new cache as of `from`, and applies the changes up to `until` at least.
+    ///
+    /// Older etcd reports progress too early during a replay (see [`Self::open`]), so only an event
+    /// proves that it has got there. Hence this watches all keys: then each revision has one.
+    pub(super) async fn replay(
+        &self,
+        cluster_id: u64,
+        from: i64,
+        until: i64,
+    ) -> Result<(), StoreFailure> {
+        self.load(cluster_id, from).await?;
 
-        tokio::select! {
-            _ = self.follow(Next::Resume) => false,
-            reached = self.wait_for(until) => reached.is_ok(),
+        let prefix = self.prefix();
+        let mut watch = self.storage.changes("", from + 1).await?;
+        let mut updates = Vec::new();
+        while self.revision() < until {
+            let batch = watch.next().await;
+            let batch = batch.map_err(|error| StoreFailure::Unavailable(error.to_string()))?;
+
+            for event in batch.events {
+                if event
+                    .kv
+                    .as_ref()
+                    .is_some_and(|kv| kv.key.starts_with(prefix.as_bytes()))
+                {
+                    updates.extend(self.update(&prefix, event).await?);
+                }
+            }
+            if let Some(complete_to) = batch.complete_to.filter(|_| !batch.is_progress) {
+                self.apply(std::mem::take(&mut updates), complete_to, Instant::now());
+            }
         }
+        Ok(())
     }
 
     /// Lists all objects at one revision; 0 for the latest.
