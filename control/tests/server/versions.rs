@@ -1,5 +1,7 @@
 //! Kinds with several API versions: their defaults, their managers and their definitions.
 
+use std::sync::OnceLock;
+
 use http::Request;
 use http::header::CONTENT_TYPE;
 use kontiki_eventually::eventually;
@@ -43,31 +45,34 @@ pub fn versions_of_sails() -> Value {
     }})
 }
 
-/// Starts a webhook that renames the size, and labels what it converts.
-fn conversion() -> Value {
-    let (url, authority) = serve(|request| {
-        let version = &request["desiredAPIVersion"];
-        let (from, to) = if version == "test.io/v1" {
-            ("area", "size")
-        } else {
-            ("size", "area")
-        };
+/// Renames the size, and labels what it converts.
+fn convert(request: &Value) -> Value {
+    let version = &request["desiredAPIVersion"];
+    let (from, to) = if version == "test.io/v1" {
+        ("area", "size")
+    } else {
+        ("size", "area")
+    };
 
-        let mut objects = request["objects"].clone();
-        if objects[0]["spec"][from] == UNCONVERTIBLE {
-            return json!({"result": {"status": "Failure"}});
+    let mut objects = request["objects"].clone();
+    if objects[0]["spec"][from] == UNCONVERTIBLE {
+        return json!({"result": {"status": "Failure"}});
+    }
+    for object in objects.as_array_mut().unwrap() {
+        object["apiVersion"] = version.clone();
+        object["metadata"]["labels"]["converted"] = "yes".into();
+        if let Some(Value::Object(spec)) = object.get_mut("spec")
+            && let Some(size) = spec.shift_remove(from)
+        {
+            spec.insert(to.to_owned(), size);
         }
-        for object in objects.as_array_mut().unwrap() {
-            object["apiVersion"] = version.clone();
-            object["metadata"]["labels"]["converted"] = "yes".into();
-            if let Some(Value::Object(spec)) = object.get_mut("spec")
-                && let Some(size) = spec.shift_remove(from)
-            {
-                spec.insert(to.to_owned(), size);
-            }
-        }
-        json!({"result": {"status": "Success"}, "convertedObjects": objects})
-    });
+    }
+    json!({"result": {"status": "Success"}, "convertedObjects": objects})
+}
+
+/// Starts a webhook, and returns the `spec.conversion` that names it.
+fn conversion(answer: fn(&Value) -> Value) -> Value {
+    let (url, authority) = serve(answer);
 
     json!({"strategy": "Webhook", "webhook": {
         "clientConfig": {"url": url, "caBundle": authority}, "conversionReviewVersions": ["v1"],
@@ -81,7 +86,7 @@ pub async fn define(admin: &Client, definition: Value) {
 
 async fn define_with_webhook(admin: &Client) {
     let mut definition = versions_of_sails();
-    definition["spec"]["conversion"] = conversion();
+    definition["spec"]["conversion"] = conversion(convert);
     define(admin, definition).await;
 }
 
@@ -213,7 +218,7 @@ async fn the_versions_of_an_autoscaler_conflict_over_its_target() {
 async fn a_definition_is_established_only_with_a_readable_bundle_and_then_keeps_one() {
     let world = World::single().await;
     let admin = &world.admin(0).await;
-    let good = conversion();
+    let good = conversion(convert);
     let mut placeholder = good.clone();
     placeholder["webhook"]["clientConfig"]["caBundle"] = "Cg==".into();
     let set = async |conversion: &Value| {
@@ -360,5 +365,33 @@ async fn a_definition_never_replaces_a_built_in_schema() {
     let (_, document) = call(admin, "GET", "/openapi/v2", Value::Null).await;
     let secret = &document["definitions"]["io.k8s.api.core.v1.Secret"];
     assert!(secret["properties"]["data"].is_object(), "{secret}");
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_that_lags_behind_the_end_of_its_kind_still_gets_the_last_deletion() {
+    static KIND_IS_GONE: OnceLock<()> = OnceLock::new();
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let mut definition = versions_of_sails();
+    definition["spec"]["conversion"] = conversion(|request| {
+        KIND_IS_GONE.wait();
+        convert(request)
+    });
+    define(admin, definition).await;
+
+    let watch = Request::get(sails("v2") + "?watch=true").body(Vec::new().into());
+    let watch = admin.send(watch.unwrap()).await.unwrap();
+    create(admin, &sails("v1"), sail("v1", json!({}))).await;
+    let path = format!("{DEFINITIONS}/sails.test.io");
+    call(admin, "DELETE", &path, Value::Null).await;
+    eventually("the kind to be gone", async || {
+        call(admin, "GET", "/apis/test.io/v2", Value::Null).await.0 == 404
+    })
+    .await;
+    KIND_IS_GONE.set(()).unwrap();
+
+    let events = watch.into_body().collect_bytes().await.unwrap();
+    assert!(String::from_utf8_lossy(&events).contains("DELETED"));
     world.stop().await;
 }

@@ -207,9 +207,9 @@ impl Caches {
             self.storage.clone(),
             self.converter.clone(),
         ));
-        let stop = self.tasks.shutdown.child_token();
-        self.tasks
-            .spawn("watch cache", cache.clone().feed(stop.clone()));
+        let stop = CancellationToken::new();
+        let feed = feed_until(cache.clone(), stop.clone(), self.tasks.shutdown.clone());
+        self.tasks.spawn("watch cache", feed);
         versions.push(OpenCache {
             cache: cache.clone(),
             stop,
@@ -225,5 +225,19 @@ impl Caches {
             .iter()
             .find(|open| open.is_of(kind))?;
         is_same(open.cache.kind(), kind).then(|| open.cache.clone())
+    }
+}
+
+/// After `stop`, the cache still catches up with the store. The removal of a definition can overtake
+/// that of its last objects, and their watchers could never learn of it again.
+async fn feed_until(cache: Arc<WatchCache>, stop: CancellationToken, shutdown: CancellationToken) {
+    let drained = async {
+        stop.cancelled().await;
+        cache.wait_for_latest().await
+    };
+
+    tokio::select! {
+        () = cache.clone().feed(shutdown) => {}
+        _ = drained => {}
     }
 }

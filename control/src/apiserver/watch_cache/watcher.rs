@@ -130,11 +130,13 @@ impl Watcher {
     /// 410 if this watcher is too slow for the window, 503 if the cache has stopped.
     pub(crate) async fn next(&mut self) -> Result<Vec<WatchEvent>, ApiError> {
         loop {
+            // Read first, so that the last changes before the end are still taken.
+            let has_ended = self.cache.has_ended.load(Ordering::SeqCst);
             let events = self.take()?;
             if !events.is_empty() {
                 return Ok(events);
             }
-            if self.cache.has_ended.load(Ordering::SeqCst) {
+            if has_ended && self.cursor.unread().is_none() {
                 return Err(ApiError::unavailable("the watch cache has stopped", 1));
             }
             if self.cursor.unread().is_none() {
