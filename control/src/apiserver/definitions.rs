@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kontiki_auth::authentication::user::APISERVER;
-use kontiki_kinds::catalog::custom::{CLEANUP, conditions, names};
+use kontiki_kinds::catalog::custom::{CLEANUP, KnownDefinitions, conditions, names};
 use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
 use kontiki_kinds::catalog::{Catalog, Context, Target, User};
@@ -60,9 +60,9 @@ async fn run(api: Api, mut leadership: watch::Receiver<bool>) {
         let mut is_settled = true;
         if *leadership.borrow_and_update() {
             is_settled = settle_names(&api).await;
-            for name in api.caches().with_definitions(|known| known.deleted()) {
+            for (name, uid) in api.caches().with_definitions(deleted) {
                 if cleaned.insert(name.clone()) {
-                    cleanups.push(clean_up(&api, name));
+                    cleanups.push(clean_up(&api, name, uid));
                 }
             }
         } else {
@@ -86,6 +86,15 @@ async fn run(api: Api, mut leadership: watch::Receiver<bool>) {
     }
 }
 
+/// Name and UID of each definition that has to be cleaned up.
+fn deleted(known: &KnownDefinitions) -> Vec<(String, String)> {
+    let with_uid = |name: String| {
+        let uid = typed::metadata(known.head(&name)?).uid().to_owned();
+        Some((name, uid))
+    };
+    known.deleted().into_iter().filter_map(with_uid).collect()
+}
+
 fn system() -> WriteOptions {
     let user = User::new(APISERVER, Vec::new());
     WriteOptions::of(user)
@@ -103,7 +112,7 @@ async fn settle_names(api: &Api) -> bool {
                 .with_definitions(|known| known.used_names(spec.group()));
             names::accept(definition, &used, now);
         };
-        match edit(api, &name, accept).await {
+        match edit(api, &name, None, accept).await {
             Ok(definition) => api.caches().register_written(&definition),
             Err(error) if error.code == 404 => {}
             Err(error) => {
@@ -115,14 +124,24 @@ async fn settle_names(api: &Api) -> bool {
     is_settled
 }
 
-/// Changes a definition's status or finalizers.
+/// Changes a definition's status or finalizers. With a `uid`, a successor of the same name counts as
+/// not found.
 async fn edit(
     api: &Api,
     name: &str,
+    uid: Option<&str>,
     change: impl Fn(&mut Value, &str) + Sync,
 ) -> Result<Value, ApiError> {
     let key = ObjectKey::new(definition_kind(), None, name);
     let edit = |old: &Value, ctx: &Context| {
+        if uid.is_some_and(|uid| uid != typed::metadata(old).uid()) {
+            return Err(ApiError::not_found(
+                &key.kind.group,
+                &key.kind.resource,
+                name,
+            ));
+        }
+
         let mut new = old.clone();
         change(&mut new, &ctx.now);
         Ok(new)
@@ -136,11 +155,14 @@ async fn edit(
 }
 
 /// Removes the objects of a deleted definition, then the definition. Retries until both are gone.
-async fn clean_up(api: &Api, name: String) -> String {
+///
+/// Somebody else may remove the finalizer first, and create the definition again. The `uid` keeps
+/// this from touching the new one and its objects.
+async fn clean_up(api: &Api, name: String, uid: String) -> String {
     let mut backoff = Backoff::new(Duration::from_millis(10), RETRY_DELAY);
     loop {
-        match contained(remove_objects(api, &name)).await {
-            Ok(true) => match edit(api, &name, finish).await {
+        match contained(remove_objects(api, &name, &uid)).await {
+            Ok(true) => match edit(api, &name, Some(&uid), finish).await {
                 Ok(_) => return name,
                 Err(error) if error.code == 404 => return name,
                 Err(error) => tracing::warn!(name, %error, "cannot remove a definition"),
@@ -161,7 +183,7 @@ async fn clean_up(api: &Api, name: String) -> String {
                     );
                 };
                 // The condition only informs, and the next attempt sets it again.
-                let _ = edit(api, &name, fail).await;
+                let _ = edit(api, &name, Some(&uid), fail).await;
             }
         }
         tokio::time::sleep(backoff.next_delay()).await;
@@ -183,7 +205,7 @@ fn finish(definition: &mut Value, now: &str) {
 }
 
 /// Deletes all objects. Returns whether there are none left.
-async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
+async fn remove_objects(api: &Api, name: &str, uid: &str) -> Result<bool, ApiError> {
     let Some(kind) = api
         .caches()
         .with_definitions(|known| known.stored_kind(name))
@@ -221,13 +243,18 @@ async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
             now,
         );
     };
-    edit(api, name, begin).await?;
+    // After the list, so that it also proves whose objects those are.
+    edit(api, name, Some(uid), begin).await?;
 
     for object in objects {
         let namespace = kind.namespaced.then_some(&*object.namespace);
         let key = ObjectKey::new(&kind, namespace, &object.name);
-        match api.delete(key, &DeleteOptions::default(), &system()).await {
-            Err(error) if error.code != 404 => return Err(error),
+        let options = DeleteOptions {
+            uid: Some(typed::metadata(&object.object()).uid().to_owned()),
+            ..DeleteOptions::default()
+        };
+        match api.delete(key, &options, &system()).await {
+            Err(error) if !matches!(error.code, 404 | 409) => return Err(error),
             _ => {}
         }
     }

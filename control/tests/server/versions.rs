@@ -395,3 +395,36 @@ async fn a_watch_that_lags_behind_the_end_of_its_kind_still_gets_the_last_deleti
     assert!(String::from_utf8_lossy(&events).contains("DELETED"));
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_cleanup_of_a_definition_spares_its_successor() {
+    /// Longer than the pause between two attempts of a cleanup.
+    const OBSERVED_S: u32 = 3;
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let path = &format!("{DEFINITIONS}/sails.test.io");
+    define(admin, versions_of_sails()).await;
+    let mut held = sail("v1", json!({}));
+    held["metadata"]["finalizers"] = json!(["test.io/hold"]);
+    create(admin, &sails("v1"), held).await;
+
+    // The cleanup waits for the finalizer, with growing pauses.
+    call(admin, "DELETE", path, Value::Null).await;
+    let observe = async || {
+        let watch = format!("{DEFINITIONS}?watch=true&timeoutSeconds={OBSERVED_S}");
+        let events = exchange(admin, Request::get(watch), &Value::Null).await;
+        String::from_utf8(events.into_body()).unwrap()
+    };
+    assert!(observe().await.contains("Terminating"));
+
+    call(
+        admin,
+        "PATCH",
+        path,
+        json!({"metadata": {"finalizers": null}}),
+    )
+    .await;
+    define(admin, versions_of_sails()).await;
+    assert!(!observe().await.contains("Terminating"));
+    world.stop().await;
+}
