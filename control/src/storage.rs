@@ -508,6 +508,14 @@ impl Storage {
             .map(|_| ())
     }
 
+    /// The status of the member in use. One attempt, which needs no quorum.
+    pub(crate) async fn status(&self) -> Result<pb::StatusResponse, StoreFailure> {
+        let (_, endpoint) = self.inner.endpoints.current();
+        let mut client = endpoint.maintenance.clone();
+        let call: futures::future::BoxFuture<'_, _> = Box::pin(client.status(pb::StatusRequest {}));
+        Ok(call.await?.into_inner())
+    }
+
     /// Watches `prefix` from `start_revision` on; 0 starts at the next revision.
     pub(crate) async fn changes(
         &self,

@@ -11,6 +11,7 @@ use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::lease_client::LeaseClient;
+use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use kontiki_api::etcdserverpb::watch_client::WatchClient;
 use kontiki_rules::backoff::Backoff;
 use tonic::body::Body;
@@ -63,6 +64,7 @@ pub(super) struct Endpoint {
     pub(super) kv: KvClient<Transport>,
     pub(super) watch: WatchClient<Transport>,
     pub(super) lease: LeaseClient<Transport>,
+    pub(super) maintenance: MaintenanceClient<Transport>,
     pub(super) cluster: ClusterClient<Transport>,
 }
 
@@ -84,6 +86,7 @@ impl Endpoints {
                 .max_encoding_message_size(max),
             watch: WatchClient::new(transport.clone()).max_decoding_message_size(max),
             lease: LeaseClient::new(transport.clone()),
+            maintenance: MaintenanceClient::new(transport.clone()),
             cluster: ClusterClient::new(transport),
         };
         Self {

@@ -108,7 +108,7 @@ fn other_servers_are_discovered_explained_and_asked_unless_they_hang() {
     for (name, priorities, port) in [
         ("v1.hung.example.com", (100, 10), hanging_port),
         ("v1.shop.example.com", (100, 20), port),
-        ("v2.shop.example.com", (17_900, 10), port),
+        ("v2.shop.example.com", (20_000, 10), port),
     ] {
         let service = api_service(name, priorities, port, &certificate);
         client.create(API_SERVICES, &service);

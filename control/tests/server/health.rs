@@ -85,5 +85,6 @@ fn metrics(client: &Client) {
         value("apiserver_storage_objects", "resource=\"namespaces\""),
         4
     );
+    assert!(value("apiserver_storage_size_bytes", "") > 0);
     assert!(value("process_resident_memory_bytes", "") > 0);
 }

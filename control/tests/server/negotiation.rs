@@ -50,5 +50,10 @@ async fn answers_come_in_the_accepted_form() {
 
     let unknown = Request::get("/api").header(ACCEPT, "text/html");
     assert_eq!(exchange(admin, unknown, &Value::Null).await.status(), 406);
+
+    // By this code, client-go learns to fall back to JSON.
+    let cbor = Request::patch("/api/v1/nodes/a?force=true")
+        .header(CONTENT_TYPE, "application/apply-patch+cbor");
+    assert_eq!(exchange(admin, cbor, &Value::Null).await.status(), 415);
     world.stop().await;
 }

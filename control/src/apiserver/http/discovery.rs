@@ -74,7 +74,11 @@ pub(super) fn groups<'a>(catalog: &'a Catalog, services: &'a ApiServices) -> Vec
         groups.push(Group { name, versions });
     }
 
-    groups.sort_by_key(|group| Reverse(group.versions.iter().map(|it| it.priority.group).max()));
+    // Upstream's aggregator lists its own group first, whatever the priorities of others.
+    groups.sort_by_key(|group| {
+        let priority = group.versions.iter().map(|it| it.priority.group).max();
+        (group.name != "apiregistration.k8s.io", Reverse(priority))
+    });
     groups
 }
 

@@ -58,7 +58,7 @@ impl Documents {
         let catalog = self.api.catalog();
         match found {
             Route::Health => Ok(self.monitoring.health(call).await),
-            Route::Metrics => Ok(self.monitoring.metrics()),
+            Route::Metrics => Ok(self.monitoring.metrics().await),
             Route::HealthMetrics => Ok(self.monitoring.health_metrics().await),
             Route::Status => Ok(self.monitoring.status()),
             Route::OpenIdConfiguration => plain(token::openid_configuration()),
@@ -227,6 +227,10 @@ fn version() -> Value {
     json!({
         "major": "1",
         "minor": "37",
+        "emulationMajor": "1",
+        "emulationMinor": "37",
+        "minCompatibilityMajor": "1",
+        "minCompatibilityMinor": "36",
         "gitVersion": kontiki_rules::GIT_VERSION,
         "gitCommit": "",
         "gitTreeState": "clean",

@@ -16,6 +16,7 @@ use super::Monitoring;
 use crate::apiserver::api::core_kind;
 use crate::apiserver::http::gate::certificates;
 use crate::apiserver::http::{aggregation, respond};
+use crate::limits;
 
 /// Adds the metrics of another part of the program.
 pub(crate) type MetricsSource = Arc<dyn Fn(&mut Page) + Send + Sync>;
@@ -25,7 +26,11 @@ impl Monitoring {
         self.metrics_sources.lock().push(source);
     }
 
-    pub(crate) fn metrics(&self) -> Response<Body> {
+    pub(crate) async fn metrics(&self) -> Response<Body> {
+        // The other metrics matter most when the store does not answer.
+        let status = self.api.storage().status();
+        let status = tokio::time::timeout(limits::HEALTH_CHECK_TIMEOUT, status).await;
+
         let mut page = Page::default();
         self.requests.write(&mut page);
 
@@ -35,6 +40,14 @@ impl Monitoring {
         );
         for (resource, count) in &self.api.caches().object_counts() {
             page.add(&[("resource", resource)], *count as f64);
+        }
+
+        if let Ok(Ok(status)) = status {
+            page.family(
+                "apiserver_storage_size_bytes",
+                "Size of the store's database.",
+            );
+            page.add(&[("storage_cluster_id", "etcd-0")], status.db_size as f64);
         }
 
         aggregation::write_metrics(&mut page, &self.aggregator.api_services());

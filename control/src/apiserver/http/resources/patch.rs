@@ -20,6 +20,7 @@ use crate::apiserver::http::{Call, HandlerResult, body, respond};
 
 const JSON_PATCH: &str = "application/json-patch+json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
+const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 
 impl Resources {
     /// PATCH of an object or its status.
@@ -34,6 +35,7 @@ impl Resources {
             return self.apply(call, key, target, body).await;
         }
 
+        check_media_type(key.kind, media_type(&call.headers))?;
         reject_force(call)?;
         let options = write_options(call, target.subresource())?;
         let format = response_format(call)?;
@@ -41,7 +43,6 @@ impl Resources {
         let validation = FieldValidation::parse(&call.query, "PatchOptions")?;
 
         let raw = body::read(call, body).await?;
-        check_media_type(key.kind, media_type(&call.headers))?;
         let patch = Patch::parse(media_type(&call.headers), &raw)?;
         // Parsing loses duplicate keys, so look for them in the raw body.
         let of_patch = body::blocking(raw.len(), || match patch {
@@ -89,14 +90,19 @@ fn reject_force(call: &Call) -> Result<(), ApiError> {
 
 /// Custom resources have no strategic merge patch.
 pub(super) fn check_media_type(kind: &Kind, media_type: &str) -> Result<(), ApiError> {
-    if kind.strategy.custom().is_none() || matches!(media_type, JSON_PATCH | MERGE_PATCH) {
-        return Ok(());
+    match (media_type, kind.strategy.custom()) {
+        (JSON_PATCH | MERGE_PATCH, _) | (STRATEGIC_PATCH, None) => Ok(()),
+        (_, None) => Err(unknown_format()),
+        (_, Some(_)) => Err(ApiError::unsupported_media_type(format!(
+            "the body of the request was in an unknown format - accepted media types include: \
+             {JSON_PATCH}, {MERGE_PATCH}, {}",
+            apply::MEDIA_TYPE
+        ))),
     }
-    Err(ApiError::unsupported_media_type(format!(
-        "the body of the request was in an unknown format - accepted media types include: {JSON_PATCH}, \
-         {MERGE_PATCH}, {}",
-        apply::MEDIA_TYPE
-    )))
+}
+
+fn unknown_format() -> ApiError {
+    ApiError::unsupported_media_type("415: Unsupported Media Type")
 }
 
 /// A result that cannot be decoded makes the patch invalid, although the request itself is
@@ -134,7 +140,7 @@ impl<'a> Patch<'a> {
         match media_type {
             JSON_PATCH => Ok(Self::Json(raw)),
             MERGE_PATCH => Ok(Self::Merge(document()?)),
-            "application/strategic-merge-patch+json" => {
+            STRATEGIC_PATCH => {
                 // Upstream patches a typed object, whose type no patch can change. Autoscalers send
                 // the kind of a Deployment to its `scale`.
                 let mut patch = document()?;
@@ -145,9 +151,7 @@ impl<'a> Patch<'a> {
                 }
                 Ok(Self::Strategic(patch))
             }
-            _ => Err(ApiError::unsupported_media_type(
-                "415: Unsupported Media Type",
-            )),
+            _ => Err(unknown_format()),
         }
     }
 
