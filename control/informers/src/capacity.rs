@@ -31,12 +31,28 @@ pub fn has_room(
     size_bytes: i64,
     node: &Node,
 ) -> bool {
-    capacities.selecting(node).any(|capacity| {
+    free_bytes(capacities, class, size_bytes, node).is_some()
+}
+
+/// The free space of the storage in which such a volume fits; 0 if the driver does not tell it.
+pub fn free_bytes(
+    capacities: &ObjectCache<CSIStorageCapacity>,
+    class: &str,
+    size_bytes: i64,
+    node: &Node,
+) -> Option<i64> {
+    let found = capacities.selecting(node).find(|capacity| {
         capacity.storage_class_name == class
             && largest_volume(capacity).is_some_and(|largest| largest >= size_bytes)
             && LabelSelector::of_object(&capacity.node_topology)
                 .is_some_and(|topology| topology.matches(|key| node.label(key)))
-    })
+    })?;
+
+    let free = found
+        .capacity
+        .as_ref()
+        .and_then(|size| Quantity::parse(&size.0).ok());
+    Some(free.map_or(0, Quantity::units))
 }
 
 /// Free space may be fragmented, so the driver's own maximum comes first.

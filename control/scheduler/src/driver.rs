@@ -33,12 +33,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::decide::{Decision, schedule};
 use super::epoch::Epoch;
+use super::limits;
 use super::metrics::{self, Outcome};
 use super::preempt::{Preemption, preempt};
 use super::profile::Profiles;
 use super::queue::PendingQueue;
 use super::view::ClusterView;
-use super::{NAME, limits};
 use crate::view::volumes::Progress;
 
 mod changes;
@@ -321,16 +321,15 @@ impl Driver {
     /// Has the controllers bind the claims that wait for the pod, and then binds the pod.
     fn request_volumes(&mut self, pod: Arc<Pod>, node: String) {
         self.assume_on(&pod, &node);
-        let writes = self
-            .view
-            .node(&node)
-            .map(|found| self.view.storage.binding(&pod, found))
-            .unwrap_or_default();
+        let Some(found) = self.view.node(&node).cloned() else {
+            return self.retry(&pod);
+        };
+        let writes = self.view.storage.binding(&pod, &found);
         if writes.is_empty() {
             return self.bind_when_complete(pod, node);
         }
 
-        self.view.storage.assume(&pod, &node);
+        self.view.storage.assume(&pod, &found);
         let client = self.client.clone();
         self.running.spawn(async move {
             let result = execute_in_order(&client, writes).await;
@@ -360,6 +359,8 @@ impl Driver {
             }
             Err(failure) => {
                 tracing::debug!(pod = %pod.key(), node, %failure, "cannot request the pod's volumes");
+                // Other pods may have been refused the volumes that were assumed for it.
+                self.queue.cluster_changed(self.clock.now());
                 // Otherwise the name may belong to another pod by now.
                 if is_wanted {
                     self.retry(&pod);
@@ -559,7 +560,7 @@ impl Driver {
         let about = object::reference(&Resource::POD, pod);
         self.events.record(EventRecord {
             about,
-            component: NAME,
+            component: self.view.profiles.name_for(pod),
             warning,
             reason,
             message,

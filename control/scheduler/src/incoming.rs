@@ -20,7 +20,7 @@ use crate::view::volumes::PodVolumes;
 pub(crate) struct Incoming<'a> {
     pub view: &'a ClusterView,
     pub info: PodInfo<'a>,
-    volumes: PodVolumes<'a>,
+    pub volumes: PodVolumes<'a>,
     /// How many volumes of other pods name this pod's `ReadWriteOncePod` claims.
     claim_conflicts: i64,
     spread: Spread<'a>,

@@ -14,7 +14,7 @@ use super::NAME;
 
 /// Profiles by name. There is always one for the default scheduler.
 #[derive(Clone, Debug)]
-pub struct Profiles(BTreeMap<String, Profile>);
+pub struct Profiles(BTreeMap<&'static str, Profile>);
 
 #[derive(Clone, Debug)]
 pub struct Profile {
@@ -35,6 +35,7 @@ pub enum Score {
     NodeResourcesBalancedAllocation,
     ImageLocality,
     DynamicResources,
+    VolumeBinding,
 }
 
 /// How `NodeResourcesFit` scores a node.
@@ -120,10 +121,11 @@ impl Profiles {
 
         let mut all = BTreeMap::new();
         for (index, entry) in profiles.into_iter().enumerate() {
+            // Events name their source with a static string. A process reads one such file.
             let name = entry
                 .scheduler_name
                 .clone()
-                .unwrap_or_else(|| NAME.to_owned());
+                .map_or(NAME, |name| name.leak());
             let profile = entry
                 .profile()
                 .map_err(|invalid| invalid.within_item("profiles", index))?;
@@ -133,13 +135,20 @@ impl Profiles {
         }
 
         // Pods that name no scheduler need a profile even if the file has none for them.
-        all.entry(NAME.to_owned()).or_default();
+        all.entry(NAME).or_default();
         Ok(Self(all))
     }
 
     /// `false` if the pod asks for another scheduler.
     pub fn serves(&self, pod: &Pod) -> bool {
         self.0.contains_key(scheduler_name(pod))
+    }
+
+    /// The name under which Events about the pod are reported.
+    pub(crate) fn name_for(&self, pod: &Pod) -> &'static str {
+        self.0
+            .get_key_value(scheduler_name(pod))
+            .map_or(NAME, |(name, _)| name)
     }
 
     /// The pod's profile, or else the default one.
@@ -204,7 +213,7 @@ impl<T> Weighted<T> {
 
 impl Default for Profiles {
     fn default() -> Self {
-        Self([(NAME.to_owned(), Profile::default())].into())
+        Self([(NAME, Profile::default())].into())
     }
 }
 
@@ -220,6 +229,7 @@ impl Default for Profile {
             (Score::NodeResourcesBalancedAllocation, 1),
             (Score::ImageLocality, 1),
             (Score::DynamicResources, 2),
+            (Score::VolumeBinding, 1),
         ];
         Self {
             weights: weights.into(),
@@ -284,5 +294,16 @@ mod tests {
                 "{settings}"
             );
         }
+    }
+
+    #[test]
+    fn events_are_reported_under_the_name_of_the_profile() {
+        let pod = serde_json::json!({"spec": {"schedulerName": "mine", "containers": []}});
+        let profiles = profiles("mine", "plugins: {}").unwrap();
+
+        assert_eq!(
+            profiles.name_for(&serde_json::from_value(pod).unwrap()),
+            "mine"
+        );
     }
 }

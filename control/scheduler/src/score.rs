@@ -38,6 +38,13 @@ pub(crate) fn scores(incoming: &Incoming<'_>, candidates: &[Candidate<'_>]) -> V
             Score::NodeResourcesFit => each(&|found| fit(info, found.view, &profile.strategy)),
             Score::NodeResourcesBalancedAllocation => each(&|found| balance(info, found.view)),
             Score::ImageLocality => image_locality(incoming, candidates),
+            Score::VolumeBinding if incoming.volumes.waiting.is_empty() => continue,
+            Score::VolumeBinding => each(&|found| {
+                incoming
+                    .view
+                    .storage
+                    .free_percent(&incoming.volumes, found.node)
+            }),
             Score::DynamicResources => match &incoming.devices {
                 Some(demand) => normalized(each(&|found| demand.score(&found.view.name))).collect(),
                 None => continue,

@@ -8,7 +8,8 @@ use kontiki_informers::resource::Resource;
 use kontiki_informers::{object, pods};
 use kontiki_rules::events::EventRecord;
 
-use super::{Driver, NAME};
+use super::Driver;
+use crate::NAME;
 
 impl Driver {
     /// After a panic, a pending pod is put aside like an unschedulable one.

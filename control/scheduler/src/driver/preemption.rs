@@ -12,7 +12,7 @@ use kontiki_informers::{object, pods};
 use kube::Client;
 use serde_json::{Value, json};
 
-use super::{Done, Driver, NAME};
+use super::{Done, Driver};
 use crate::preempt::REASON;
 use crate::view::priority;
 
@@ -37,6 +37,7 @@ impl Driver {
         self.view.nominate(pod, &node);
 
         let now = self.clock.now();
+        let profile = self.view.profiles.name_for(pod);
         let requests = victims
             .into_iter()
             .filter(|victim| !victim.is_terminating())
@@ -46,7 +47,7 @@ impl Driver {
                     status: "True".into(),
                     reason: Some(REASON.into()),
                     message: Some(format!(
-                        "{NAME}: preempting to accommodate a higher priority pod"
+                        "{profile}: preempting to accommodate a higher priority pod"
                     )),
                     ..PodCondition::default()
                 };

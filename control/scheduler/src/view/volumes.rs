@@ -5,6 +5,7 @@
 //! bound to the node when all its claims are bound.
 
 mod limits;
+mod score;
 mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +44,8 @@ pub struct Storage {
     pub capacities: ObjectCache<CSIStorageCapacity>,
     /// By claim and pod uid, the nodes of pods whose [`Self::binding`] is being written.
     assumed: BTreeMap<(Key, String), String>,
+    /// By name, the volumes that those writes reserve: for which claim, and for which pod's uid.
+    assumed_volumes: BTreeMap<String, (Key, String)>,
 }
 
 impl Default for Storage {
@@ -55,6 +58,7 @@ impl Default for Storage {
             csi_drivers: ObjectCache::default(),
             capacities: ObjectCache::new(capacity::index),
             assumed: BTreeMap::new(),
+            assumed_volumes: BTreeMap::new(),
         }
     }
 }
@@ -65,7 +69,7 @@ pub struct PodVolumes<'a> {
     /// The volumes of bound claims; `None` for one that does not exist.
     bound: Vec<Option<&'a Arc<PersistentVolume>>>,
     /// Claims that get a volume on the pod's node, the smallest first.
-    waiting: Vec<&'a Arc<PersistentVolumeClaim>>,
+    pub(crate) waiting: Vec<&'a Arc<PersistentVolumeClaim>>,
     /// The claims that only one pod may use.
     pub(crate) exclusive: BTreeSet<Key>,
     /// Whether another pod uses one of them.
@@ -169,12 +173,13 @@ impl Storage {
             return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
         }
 
-        // As upstream, the smallest claim chooses its volume first.
+        // Several volumes of a pod may name the same claim.
+        let mut seen = BTreeSet::new();
+        found.waiting.retain(|claim| seen.insert(claim.key()));
+        // As upstream, the smallest claim chooses its volume first, and then the pod's first.
         found
             .waiting
-            .sort_by_key(|claim| (volumes::requested_size(claim), claim.key()));
-        // Several volumes of a pod may name the same claim.
-        found.waiting.dedup_by_key(|claim| claim.key());
+            .sort_by_key(|claim| volumes::requested_size(claim));
         Ok(found)
     }
 
@@ -225,12 +230,6 @@ impl Storage {
     /// The writes that have the waiting claims bound to volumes on the node.
     #[must_use]
     pub fn binding(&self, pod: &Pod, node: &Node) -> Vec<Action> {
-        let waiting = self
-            .of_pod(pod, |_| false)
-            .map(|found| found.waiting)
-            .unwrap_or_default();
-        let sources = self.sources(&waiting, node).unwrap_or_default();
-
         let write = |(claim, source): (&Arc<PersistentVolumeClaim>, Source<'_>)| match source {
             Source::Existing(volume) => volumes::reserve(volume, claim),
             Source::Provisioner
@@ -249,18 +248,47 @@ impl Storage {
                 })
             }
         };
-        waiting.into_iter().zip(sources).filter_map(write).collect()
+        self.choices(pod, node).filter_map(write).collect()
+    }
+
+    /// The pod's waiting claims, and how each gets its volume on the node.
+    fn choices<'a>(
+        &'a self,
+        pod: &Pod,
+        node: &Node,
+    ) -> impl Iterator<Item = (&'a Arc<PersistentVolumeClaim>, Source<'a>)> + use<'a> {
+        let waiting = self
+            .of_pod(pod, |_| false)
+            .map(|found| found.waiting)
+            .unwrap_or_default();
+        let sources = self.sources(&waiting, node).unwrap_or_default();
+
+        waiting.into_iter().zip(sources)
     }
 
     /// Sends other pods with the same claims to this pod's node, until [`Self::forget`]. Otherwise
     /// pods that share several claims could each win one for another node, and none would ever run.
-    pub(crate) fn assume(&mut self, pod: &Pod, node: &str) {
-        self.assumed.extend(
-            volumes::claims_of(pod).map(|(_, key)| ((key, pod.uid().to_owned()), node.to_owned())),
-        );
+    ///
+    /// Also keeps other claims from the volumes that it has chosen. Otherwise all pods of a burst
+    /// would choose the same one, and all but one would back off.
+    pub(crate) fn assume(&mut self, pod: &Pod, node: &Node) {
+        let uid = || pod.uid().to_owned();
+        let reserved = self
+            .choices(pod, node)
+            .filter_map(|(claim, source)| match source {
+                Source::Existing(volume) => Some((volume.name().to_owned(), (claim.key(), uid()))),
+                Source::Provisioner => None,
+            });
+        let reserved: Vec<_> = reserved.collect();
+        self.assumed_volumes.extend(reserved);
+
+        for (_, key) in volumes::claims_of(pod) {
+            self.assumed.insert((key, uid()), node.name().to_owned());
+        }
     }
 
     pub(crate) fn forget(&mut self, pod: &Pod) {
+        self.assumed_volumes.retain(|_, (_, uid)| uid != pod.uid());
         for (_, key) in volumes::claims_of(pod) {
             self.assumed.remove(&(key, pod.uid().to_owned()));
         }
@@ -290,7 +318,7 @@ impl Storage {
                 named.or_else(|| volumes::reserved(claim, self.volumes.by(&Index::Claim(key))));
             match volume {
                 Some(volume) if !volumes::is_reachable(volume, node) => Progress::Undone,
-                Some(_) if volumes::is_bound(claim) => Progress::Bound,
+                Some(_) if volumes::is_bound(claim) && !self.awaits_phase(claim) => Progress::Bound,
                 Some(_) => Progress::Pending,
                 None if claim.annotation(volumes::SELECTED_NODE) == Some(node.name()) => {
                     Progress::Pending
@@ -309,6 +337,16 @@ impl Storage {
         } else {
             Progress::Bound
         }
+    }
+
+    /// Clients expect the claims that have waited for a pod to show `Bound` once it has its node.
+    fn awaits_phase(&self, claim: &PersistentVolumeClaim) -> bool {
+        let phase = claim
+            .status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref());
+        let class = volumes::class_of(claim, &self.classes);
+        phase == Some("Pending") && class.is_some_and(|class| volumes::waits_for_consumer(class))
     }
 
     /// A volume for each claim, or a provisioner that can make one on the node. `None` unless all
@@ -336,7 +374,10 @@ impl Storage {
 
             let on_node = || {
                 let is_free = |volume: &&Arc<PersistentVolume>| {
-                    !taken.contains(volume.name()) && volumes::is_reachable(volume, node)
+                    let assumed = self.assumed_volumes.get(volume.name());
+                    assumed.is_none_or(|(owner, _)| *owner == claim.key())
+                        && !taken.contains(volume.name())
+                        && volumes::is_reachable(volume, node)
                 };
                 volumes::best_match(claim, self.volumes.by(&Index::Unbound).filter(is_free))
             };
@@ -356,13 +397,7 @@ impl Storage {
 
     /// True if the claim's driver does not publish its capacity.
     fn has_room(&self, claim: &PersistentVolumeClaim, node: &Node) -> bool {
-        let is_published = |class: &&Arc<StorageClass>| {
-            let driver = self.csi_drivers.get(&Key::cluster(&class.provisioner));
-            driver.is_some_and(|driver| driver.spec.storage_capacity == Some(true))
-        };
-
-        let class = volumes::class_of(claim, &self.classes).filter(is_published);
-        class.is_none_or(|class| {
+        self.class_with_capacity(claim).is_none_or(|class| {
             capacity::has_room(
                 &self.capacities,
                 class.name(),
@@ -370,6 +405,15 @@ impl Storage {
                 node,
             )
         })
+    }
+
+    /// The claim's class, if its driver publishes its capacity.
+    fn class_with_capacity(&self, claim: &PersistentVolumeClaim) -> Option<&Arc<StorageClass>> {
+        let is_published = |class: &&Arc<StorageClass>| {
+            let driver = self.csi_drivers.get(&Key::cluster(&class.provisioner));
+            driver.is_some_and(|driver| driver.spec.storage_capacity == Some(true))
+        };
+        volumes::class_of(claim, &self.classes).filter(is_published)
     }
 
     fn can_provision(&self, claim: &PersistentVolumeClaim, node: &Node) -> bool {

@@ -144,7 +144,7 @@ fn a_pod_runs_where_its_volumes_are() {
 fn a_pod_follows_another_whose_choice_for_their_claim_is_not_written_yet() {
     let mut view = view([claim("later", "")]);
     for name in ["first", "second"] {
-        view.storage.assume(&pod(name), "b");
+        view.storage.assume(&pod(name), &node("b"));
     }
     view.storage.forget(&pod("second"));
     assert_eq!(decided(&view), "b");
@@ -394,5 +394,74 @@ fn a_driver_can_keep_pods_from_nodes_that_lack_it() {
         view.storage.csi_nodes.feed(applied("b", &installed));
 
         assert_eq!(decided(&view), expected);
+    }
+}
+
+fn other_claim(class: &str) -> Value {
+    let mut other = claim(class, "");
+    other["metadata"]["name"] = "other".into();
+    other
+}
+
+fn pod_with(claims: &[&str]) -> Pod {
+    let volume = |name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+    let spec = json!({"containers": [], "volumes": claims.iter().map(volume).collect::<Value>()});
+    let metadata = json!({"name": "q", "namespace": "default", "uid": "q"});
+    serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+}
+
+#[test]
+fn a_volume_that_is_being_reserved_is_not_chosen_again() {
+    let mut view = view([
+        claim("by-hand", ""),
+        other_claim("by-hand"),
+        volume("first", "a", "by-hand"),
+        volume("second", "b", "by-hand"),
+    ]);
+
+    view.storage.assume(&pod_with(&["other"]), &node("a"));
+    assert_eq!(decided(&view), "b");
+
+    view.storage.forget(&pod_with(&["other"]));
+    assert_eq!(decided(&view), "a");
+}
+
+#[test]
+fn of_equal_claims_the_first_of_the_pod_gets_the_existing_volume() {
+    let view = view([
+        claim("later", ""),
+        other_claim("later"),
+        volume("disk", "a", "later"),
+    ]);
+
+    let mut choices = view
+        .storage
+        .choices(&pod_with(&["other", "data"]), &node("a"));
+    let (claim, source) = choices.next().unwrap();
+    assert_eq!(claim.name(), "other");
+    assert!(matches!(source, Source::Existing(_)));
+}
+
+#[test]
+fn the_node_with_most_free_storage_is_preferred() {
+    let mut claim = claim("by-hand", "");
+    claim["spec"]["resources"] = json!({"requests": {"storage": "1Gi"}});
+    let mut large = volume("large", "b", "by-hand");
+    large["spec"]["capacity"]["storage"] = "9Gi".into();
+
+    assert_eq!(
+        decided(&view([claim, volume("small", "a", "by-hand"), large])),
+        "b"
+    );
+}
+
+#[test]
+fn a_pod_is_bound_once_its_claim_shows_that_it_is() {
+    for (phase, expected) in [("Pending", Progress::Pending), ("Bound", Progress::Bound)] {
+        let mut claim = claim("later", "disk");
+        claim["status"] = json!({"phase": phase});
+        let view = view([claim, volume("disk", "a", "later")]);
+
+        assert_eq!(view.storage.progress(&pod("p"), &node("a")), expected);
     }
 }
