@@ -25,7 +25,7 @@ use super::plan::{Attempt, Plan, Step};
 #[derive(Debug, Default)]
 pub(crate) struct GarbageCollector;
 
-const FOREGROUND: &str = "foregroundDeletion";
+pub(crate) const FOREGROUND: &str = "foregroundDeletion";
 const ORPHAN: &str = "orphan";
 
 impl Controller for GarbageCollector {

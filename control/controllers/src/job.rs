@@ -146,7 +146,7 @@ impl View<'_> {
     }
 
     /// `None` unless the pod has failed. A terminating pod counts as failed, unless the Job only
-    /// replaces pods that have ended.
+    /// replaces pods that have ended, and is not failing itself.
     fn failure(&self, pod: &Pod) -> Option<Consequence> {
         // The Job may have been scaled down since the pod started.
         if self.is_indexed() && indexes::of(pod).is_none_or(|index| index >= self.completions()) {
@@ -156,9 +156,13 @@ impl View<'_> {
         let has_failed = match pods::phase(pod) {
             "Failed" => true,
             "Succeeded" => false,
-            _ => pod.is_terminating() && !self.only_replaces_failed(),
+            _ => pod.is_terminating() && (!self.only_replaces_failed() || self.is_failing()),
         };
         has_failed.then(|| failure_policy::consequence(self.spec, pod))
+    }
+
+    fn is_failing(&self) -> bool {
+        self.job.status.as_ref().and_then(verdict::recorded) == Some("FailureTarget")
     }
 
     fn only_replaces_failed(&self) -> bool {

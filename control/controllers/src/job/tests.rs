@@ -635,3 +635,30 @@ fn a_suspended_job_without_completions_is_complete() {
         "{summary:?}"
     );
 }
+
+#[test]
+fn a_deleted_job_releases_the_pods_that_keep_running() {
+    let mut deleted = job(json!({}));
+    deleted["metadata"]["deletionTimestamp"] = stamp(0).into();
+    deleted["metadata"]["finalizers"] = json!(["example.com/hold"]);
+
+    let summary = summary(&planned([deleted, pod("p", "Running")]));
+    assert_eq!(summary.last().unwrap(), "free p");
+}
+
+#[test]
+fn a_failing_job_counts_the_pods_that_it_stops_before_they_have_ended() {
+    let mut failing = job(json!({"podReplacementPolicy": "Failed"}));
+    failing["status"]["conditions"] =
+        json!([{"type": "FailureTarget", "status": "True", "reason": "DeadlineExceeded"}]);
+    let mut stopped = pod("p", "Running");
+    stopped["metadata"]["deletionTimestamp"] = stamp(30).into();
+
+    assert_eq!(
+        summary(&planned([failing, stopped])),
+        [
+            "status active 0 succeeded 0+0 failed 0+1 FailureTarget=DeadlineExceeded",
+            "free p"
+        ]
+    );
+}

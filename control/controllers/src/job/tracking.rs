@@ -12,6 +12,7 @@ use super::failure_policy::Consequence;
 use super::indexes::{self, Indexes};
 use super::{View, retries, verdict};
 use crate::cluster::jobs::FINALIZER;
+use crate::garbage_collector::FOREGROUND;
 use crate::plan::Step;
 use crate::{limits, pods};
 
@@ -182,8 +183,12 @@ pub(super) fn confirm(view: &View<'_>, old: &JobStatus, new: &JobStatus) -> Vec<
 
 /// Removes the finalizer from all pods recorded in the status, which is written first.
 pub(super) fn release(view: &View<'_>, status: &JobStatus, tally: &Tally) -> Vec<Step> {
+    // A deleted Job lets go of the pods that keep running. A foreground deletion leaves none.
+    let is_abandoned = view.job.is_terminating() && !view.job.has_finalizer(FOREGROUND);
     let is_free = |pod: &Pod| {
-        pods::is_finished(pod) && !needs_counting(view, pod) && !tally.held.contains(pod.uid())
+        (is_abandoned || pods::is_finished(pod))
+            && !needs_counting(view, pod)
+            && !tally.held.contains(pod.uid())
     };
 
     let done = view
