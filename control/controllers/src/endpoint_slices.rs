@@ -18,7 +18,7 @@ use kontiki_informers::cache::{Change, Index};
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
@@ -165,7 +165,10 @@ fn sync(
         .filter(|slice| slice.label(MANAGED_BY) == Some(manager))
         .filter(|slice| !slice.is_terminating())
         .collect();
-    let labels = labels(cluster, service, manager);
+    let metadata = Metadata {
+        labels: labels(cluster, service, manager),
+        annotations: (manager == MIRROR).then(|| mirror::annotations(cluster, service)),
+    };
 
     let mut writes = Vec::new();
     let mut surplus = Vec::new();
@@ -199,7 +202,7 @@ fn sync(
             continue;
         }
         pending.has_slice = true;
-        writes.extend(update(slice, endpoints, &ports, &labels));
+        writes.extend(update(slice, endpoints, &ports, &metadata));
     }
 
     let mut new = Vec::new();
@@ -224,7 +227,7 @@ fn sync(
             surplus.swap_remove(at),
             chunk.to_vec(),
             &ports(service, group),
-            &labels,
+            &metadata,
         ));
         false
     });
@@ -245,7 +248,7 @@ fn sync(
     writes.extend(
         new.iter()
             .zip(&names)
-            .map(|((group, chunk), name)| create(service, group, chunk, name, &labels)),
+            .map(|((group, chunk), name)| create(service, group, chunk, name, &metadata)),
     );
 
     // New addresses appear before old ones vanish.
@@ -254,6 +257,24 @@ fn sync(
         .into_iter()
         .filter(|batch| !batch.is_empty())
         .collect()
+}
+
+/// What all slices of one Service and manager have.
+struct Metadata {
+    labels: BTreeMap<String, String>,
+    /// `None` leaves them to others.
+    annotations: Option<BTreeMap<String, String>>,
+}
+
+impl Metadata {
+    fn is_on(&self, slice: &EndpointSlice) -> bool {
+        let annotations = slice.metadata.annotations.iter().flatten();
+        slice.metadata.labels.as_ref() == Some(&self.labels)
+            && self
+                .annotations
+                .as_ref()
+                .is_none_or(|wanted| annotations.eq(wanted))
+    }
 }
 
 #[derive(Default)]
@@ -415,31 +436,26 @@ fn update(
     slice: &EndpointSlice,
     mut kept: Vec<Endpoint>,
     ports: &[EndpointPort],
-    labels: &BTreeMap<String, String>,
+    metadata: &Metadata,
 ) -> Option<Step> {
     // A different order alone is not worth a write.
     kept.sort_by(|a, b| a.addresses.cmp(&b.addresses));
     let mut old: Vec<_> = slice.endpoints.iter().flatten().collect();
     old.sort_by(|a, b| a.addresses.cmp(&b.addresses));
     let has_ports = slice.ports.as_deref().unwrap_or_default() == ports;
-    if old.into_iter().eq(&kept) && has_ports && slice.metadata.labels.as_ref() == Some(labels) {
+    if old.into_iter().eq(&kept) && has_ports && metadata.is_on(slice) {
         return None;
     }
 
-    // A merge patch has to name the labels that it removes.
-    let removed = slice
-        .metadata
-        .labels
-        .iter()
-        .flatten()
-        .filter(|(name, _)| !labels.contains_key(*name));
-    let mut patched = json!(labels);
-    removed.for_each(|(name, _)| patched[name.as_str()] = serde_json::Value::Null);
-
+    let labels = replacing(slice.metadata.labels.as_ref(), &metadata.labels);
     let mut patch = object::guarded(
         slice,
-        json!({"metadata": {"labels": patched}, "endpoints": kept}),
+        json!({"metadata": {"labels": labels}, "endpoints": kept}),
     );
+    if let Some(annotations) = &metadata.annotations {
+        patch["metadata"]["annotations"] =
+            replacing(slice.metadata.annotations.as_ref(), annotations);
+    }
     if !has_ports {
         patch["ports"] = json!(ports);
     }
@@ -453,6 +469,17 @@ fn update(
         }
         .into(),
     )
+}
+
+/// The merge patch from one map to another, which has to name the keys that it removes.
+fn replacing(old: Option<&BTreeMap<String, String>>, new: &BTreeMap<String, String>) -> Value {
+    let mut patch = json!(new);
+    for (name, _) in old.into_iter().flatten() {
+        if !new.contains_key(name) {
+            patch[name.as_str()] = Value::Null;
+        }
+    }
+    patch
 }
 
 fn ports(service: &Service, (_, ports): &Group) -> Vec<EndpointPort> {
@@ -477,7 +504,7 @@ fn create(
     group: &Group,
     endpoints: &[Endpoint],
     name: &str,
-    labels: &BTreeMap<String, String>,
+    metadata: &Metadata,
 ) -> Step {
     let object = json!({
         "apiVersion": "discovery.k8s.io/v1",
@@ -486,7 +513,8 @@ fn create(
             "name": name,
             "generateName": format!("{}-", service.name()),
             "namespace": service.namespace(),
-            "labels": labels,
+            "labels": metadata.labels,
+            "annotations": metadata.annotations,
             "ownerReferences": [object::controller_reference(&Resource::SERVICE, service)],
         },
         "addressType": group.0,

@@ -14,6 +14,11 @@ use crate::limits;
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Marks the Endpoints that client-go once used for leader election.
 const LEADER_LOCK: &str = "control-plane.alpha.kubernetes.io/leader";
+/// These describe the Endpoints object itself.
+const NOT_MIRRORED: [&str; 2] = [
+    "endpoints.kubernetes.io/last-change-trigger-time",
+    "kubectl.kubernetes.io/last-applied-configuration",
+];
 
 /// Empty if the Service has a selector. Like upstream, takes a limited number of addresses from
 /// each subset, because every slice repeats the ports.
@@ -62,6 +67,15 @@ pub(super) fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group,
         }
     }
     groups
+}
+
+pub(super) fn annotations(cluster: &Cluster, service: &Service) -> BTreeMap<String, String> {
+    let source = cluster.endpoints.get(&service.key());
+    let mut annotations = source
+        .and_then(|source| source.metadata.annotations.clone())
+        .unwrap_or_default();
+    annotations.retain(|name, _| !NOT_MIRRORED.contains(&name.as_str()));
+    annotations
 }
 
 fn port(port: &EndpointPort) -> (Option<String>, i32, String) {

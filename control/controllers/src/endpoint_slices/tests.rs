@@ -303,3 +303,22 @@ fn a_mirror_has_the_labels_of_its_endpoints() {
     let slice = simulation.cluster.endpoint_slices.iter().next().unwrap();
     assert_eq!(slice.label("scrape"), Some("yes"));
 }
+
+#[test]
+fn a_mirror_follows_the_annotations_of_its_endpoints() {
+    let annotations = json!({"old": "1", "kubectl.kubernetes.io/last-applied-configuration": "{}"});
+    let endpoints = json!({
+        "kind": "Endpoints",
+        "metadata": {"name": "web", "namespace": "a", "annotations": annotations},
+        "subsets": [{"addresses": [{"ip": "10.9.9.9"}]}],
+    });
+    let mut simulation = settled([service(&json!({"selector": null})), endpoints]);
+
+    let key = Key::new("a", "web");
+    let change = json!({"metadata": {"annotations": {"old": null, "new": "2"}}});
+    simulation.edit(&Resource::ENDPOINTS, &key, &change);
+    simulation.settle(&Slices, &key);
+
+    let slice = simulation.cluster.endpoint_slices.iter().next().unwrap();
+    assert_eq!(json!(slice.metadata.annotations), json!({"new": "2"}));
+}

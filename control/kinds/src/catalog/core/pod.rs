@@ -48,16 +48,16 @@ impl Strategy for Pod {
         }
 
         if let Some(status) = json_fields::object_mut(object, "status") {
-            // Validation takes `podIP` where the two disagree.
+            // Clients set either field. `podIP` wins, because old ones do not know the list.
             let given = core_v1::PodStatus::of(status);
-            let address = given.pod_ip();
-            if !address.is_empty()
-                && given
-                    .pod_ips()
-                    .first()
-                    .is_some_and(|first| first.ip() != address)
-            {
-                status["podIPs"] = json!([{"ip": address}]);
+            let first = given.pod_ips().first().map(|first| first.ip());
+            match (given.pod_ip(), first) {
+                ("", Some(first)) => status["podIP"] = first.into(),
+                ("", None) => {}
+                (address, first) if first != Some(address) => {
+                    status["podIPs"] = json!([{"ip": address}])
+                }
+                _ => {}
             }
         }
     }
@@ -447,5 +447,15 @@ mod tests {
         assert!(errors(&unconfined, &confined).contains("may not remove or update AppArmor"));
         assert!(errors(&plain, &confined).contains("may not remove or update AppArmor"));
         assert!(!errors(&confined, &confined).contains("AppArmor"));
+    }
+
+    #[test]
+    fn either_field_for_addresses_fills_the_other() {
+        let both = json!({"podIP": "10.1.0.9", "podIPs": [{"ip": "10.1.0.9"}]});
+        for field in ["podIP", "podIPs"] {
+            let mut pod = json!({"status": {field: both[field]}});
+            Strategy::default(&Pod, &mut pod);
+            assert_eq!(pod["status"], both);
+        }
     }
 }
