@@ -38,10 +38,8 @@ def build(home: Path) -> None:
         return
     print("==> building upstream's suite (about 13 minutes of CPU the first time)", flush=True)
     programs.mkdir(exist_ok=True)
-    module.mkdir(exist_ok=True)
     upstream = sources(home)
-    (module / "go.mod").write_text(dependent_module(json.loads(go(home, "mod", "edit", "-json", upstream / "go.mod"))))
-    shutil.copyfile(upstream / "go.sum", module / "go.sum")
+    create_module(module, "conformance")
     flags = [*COMPILER_FLAGS, linker_flags()]
     go(module, "build", *flags, "-o", programs, *PROGRAMS)
     go(module, "test", "-c", "-vet=off", *flags, "-o", programs / "e2e.test", f"{MODULE}/test/e2e")
@@ -56,10 +54,19 @@ def build_plugins(home: Path) -> None:
         go(home / "module", "build", *COMPILER_FLAGS, linker_flags(), "-o", home / "bin", source)
 
 
-def dependent_module(upstream: dict) -> str:
+def create_module(directory: Path, name: str) -> None:
+    """Makes a directory a Go module that can import upstream's packages."""
+    directory.mkdir(exist_ok=True)
+    upstream = sources(directory.parent)
+    manifest = json.loads(go(directory, "mod", "edit", "-json", upstream / "go.mod"))
+    (directory / "go.mod").write_text(dependent_module(name, manifest))
+    shutil.copyfile(upstream / "go.sum", directory / "go.sum")
+
+
+def dependent_module(name: str, upstream: dict) -> str:
     """A go.mod that requires upstream. Its own replaces its libraries with directories that are not published."""
     published = {entry["Old"]["Path"]: "v0." + VERSION.partition(".")[2] for entry in upstream["Replace"]}
-    lines = ["module conformance", f"go {upstream['Go']}", f"require {MODULE} v{VERSION}"]
+    lines = [f"module {name}", f"go {upstream['Go']}", f"require {MODULE} v{VERSION}"]
     lines += [
         f"require {entry['Path']} {published.get(entry['Path'], entry['Version'])}" for entry in upstream["Require"]
     ]

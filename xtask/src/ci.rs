@@ -29,6 +29,7 @@ const PYTHON_SCRIPTS: &[&str] = &[
     "tests/containerd",
     "tests/controllers",
     "tests/harness",
+    "tests/integration",
     "tests/plan",
     "tests/pods",
     "tests/soak",
@@ -142,7 +143,14 @@ fn lint_go() -> Result<(), Failure> {
         return Err(Failure::new(format!("run `gofmt -w` on:\n{unformatted}")));
     }
 
-    timed("Go lints", &mut examples::go("vet"))
+    timed("Go lints", &mut examples::go("vet"))?;
+    // The shims compile only within Kubernetes' packages, where the suite type-checks them.
+    timed(
+        "Go lints of the integration suite",
+        examples::go("vet")
+            .current_dir(workspace().join("tests/integration"))
+            .args(["./adapt", "./harness"]),
+    )
 }
 
 fn lint_scripts() -> Result<(), Failure> {
@@ -175,6 +183,14 @@ fn lint_scripts() -> Result<(), Failure> {
             "tests/soak/trend.py",
             "benches/figures/tables.py",
         ]),
+    )?;
+
+    timed(
+        "the verdicts of the integration suite",
+        Command::new("python3")
+            .current_dir(workspace())
+            .env("PYTHONPATH", "tests/conformance")
+            .args(["-B", "-m", "doctest", "tests/integration/outcome.py"]),
     )?;
 
     setup::ensure(setup::SHELL_LINTS)?;

@@ -18,14 +18,19 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     }
     setup::ensure(setup::CONFORMANCE)?;
 
+    run_suite("conformance", rest)
+}
+
+/// Runs `tests/NAME/run.py`, against an optimised build unless `rest` names a program.
+pub fn run_suite(name: &str, rest: &[String]) -> Result<(), Failure> {
     let mut command = Command::new("python3");
     command
         .arg("-B")
-        .arg(workspace().join("tests/conformance/run.py"));
+        .arg(workspace().join(format!("tests/{name}/run.py")));
     command
         .arg("--cache")
-        .arg(cache().join("suites/conformance"));
-    command.arg("--out").arg(target_dir()?.join("conformance"));
+        .arg(cache().join("suites").join(name));
+    command.arg("--out").arg(target_dir()?.join(name));
 
     if !rest
         .iter()

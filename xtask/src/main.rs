@@ -26,6 +26,7 @@ mod figures;
 mod first_build;
 mod fixtures;
 mod generators;
+mod integration;
 mod layers;
 mod limits;
 mod model;
@@ -91,6 +92,8 @@ cargo xtask <command>
   conformance      run Kubernetes' conformance suite, or the specs whose names match a regular expression; with
                    --beyond, further specs of five groups; with --dra, those of dynamic resource allocation; with
                    --program, against that program (needs Go)
+  integration [PACKAGE…] [--tests REGEX]  run Kubernetes' integration tests; with --program, against that program
+                   (needs Go)
   simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
            and --planted shows that it finds planted bugs; with --controllers first, controllers and scheduler instead
   model-check      run spin on the model of Raft in which followers commit, and show that it finds planted bugs
@@ -152,6 +155,7 @@ fn main() -> ExitCode {
         "upgrade-test" => upgrade::test(&rest),
         "containerd-test" => containerd::test(&rest),
         "s3-test" => s3::test(&rest),
+        "integration" => integration::test(&rest),
         "conformance" => conformance::test(&rest),
         "model-check" => model::command(&rest),
         "simulate" => simulate::command(&rest),

@@ -36,6 +36,7 @@ const SUITES: &[Suite] = &[
     suite("systemd-test", "systemd-test RELEASE", PROGRAM),
     suite("containerd-test", "containerd-test RELEASE", PROGRAM),
     suite("s3-test", "s3-test RELEASE", PROGRAM),
+    suite("integration", "integration --program RELEASE", PROGRAM),
     suite("conformance", "conformance --program RELEASE", PROGRAM),
     suite(
         "conformance-beyond",

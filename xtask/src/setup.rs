@@ -159,7 +159,7 @@ pub const S3: Needs = Needs {
     packages: &[COMPILERS, BOOTSTRAP, &[IP]],
     pinned: &[DEBIAN_13],
 };
-/// Needed for `conformance`.
+/// Needed for `conformance` and `integration`.
 pub const CONFORMANCE: Needs = Needs {
     packages: &[COMPILERS, &[IP, MKE2FS, VENV]],
     pinned: &[],

@@ -11,6 +11,11 @@ pub trait Controller: Send + Sync {
     /// Name of the controller in logs, and of its service account in `kube-system`.
     fn name(&self) -> &'static str;
 
+    /// What selects it in [`run_only`](crate::run_only), since controllers may share a name.
+    fn selection_name(&self) -> &'static str {
+        self.name()
+    }
+
     /// Adds the keys to reconcile after a change, which `cluster` already contains.
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>);
 

@@ -192,7 +192,7 @@ pub fn run_only(
     })
 }
 
-/// What [`run_only`] can run: the controllers by their service accounts, and the scheduler.
+/// What [`run_only`] can run: the controllers and the scheduler.
 pub fn names() -> Vec<&'static str> {
     let controllers = controllers(&ControllersConfig::default());
     let others = [
@@ -201,7 +201,7 @@ pub fn names() -> Vec<&'static str> {
     ];
     controllers
         .iter()
-        .map(|controller| controller.name())
+        .map(|controller| controller.selection_name())
         .chain(others)
         .collect()
 }
@@ -309,7 +309,7 @@ async fn run_with(
     ));
 
     let mut controllers = controllers(config);
-    controllers.retain(|controller| selection.includes(controller.name()));
+    controllers.retain(|controller| selection.includes(controller.selection_name()));
 
     // Each controller writes under its own service account, so that RBAC and audit tell it apart.
     let controllers = controllers.into_iter().map(|controller| {

@@ -59,6 +59,10 @@ impl Controller for Evictions {
         COMPONENT
     }
 
+    fn selection_name(&self) -> &'static str {
+        "taint-eviction-controller"
+    }
+
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
             Changed::Pod(change) if is_at_risk(cluster, change.object()) => {

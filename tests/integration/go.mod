@@ -1,0 +1,3 @@
+module k8s.io/on-kontiki
+
+go 1.26

@@ -1,0 +1,114 @@
+"""Runs Kubernetes' integration tests against Kontiki. `cargo xtask integration` starts it."""
+
+import argparse
+import re
+import sys
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parent.parent / "conformance"))
+import exceptions
+import outcome
+import packages
+import upstream
+from outcome import Outcome, Verdict
+
+RUN_MIN = 520
+PASSED_SHARE_MIN = 0.95
+
+
+@dataclass
+class Test:
+    package: packages.Package
+    name: str
+    exception: exceptions.Entry | None
+    result: Outcome | None = None
+
+    def expected(self) -> Verdict:
+        return self.exception.expected() if self.exception else Verdict.PASSED
+
+    def __str__(self) -> str:
+        notes = [self.result.detail]
+        if self.exception:
+            notes.append(f"{self.exception.kind.value}: {self.exception.reason}")
+        return f"{self.result.verdict.value} {self.package.name} {self.name} ({'; '.join(notes)})"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="cargo xtask integration", description=__doc__.split(".")[0])
+    parser.add_argument("packages", nargs="*", help="below upstream's test/integration, or apiextensions[/…]")
+    parser.add_argument("--tests", type=re.compile, default="", help="a regular expression that selects tests by name")
+    parser.add_argument("--jobs", type=int, default=4, help="how many tests run at once")
+    parser.add_argument("--program", type=Path, required=True, help="test this build of kontiki")
+    parser.add_argument("--out", type=Path, required=True, help="the directory for results and logs")
+    parser.add_argument("--cache", type=Path, required=True, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if not options.program.is_file():
+        parser.error(f"{options.program} is no program")
+
+    module = options.cache.resolve() / upstream.VERSION
+    tests = select(packages.find(module), options)
+    to_run = [test for test in tests if test.result is None]
+    packages.build(module, list({test.package.name: test.package for test in to_run}.values()))
+
+    with ThreadPoolExecutor(options.jobs) as pool:
+        list(pool.map(lambda test: run(test, options), to_run))
+
+    options.out.mkdir(parents=True, exist_ok=True)
+    (options.out / "results.txt").write_text("".join(f"{test}\n" for test in tests))
+    print(f"\nResults and logs: {options.out}")
+    sys.exit(not judge(tests, is_whole=not options.packages and not options.tests.pattern))
+
+
+def select(found: list[packages.Package], options: argparse.Namespace) -> list[Test]:
+    """Those that are listed as not running have their result already."""
+    if unknown := set(options.packages) - {package.name for package in found}:
+        sys.exit(f"upstream has no package {min(unknown)}")
+
+    entries = exceptions.read()
+    tests = []
+    for package in found:
+        for name in package.tests:
+            test = Test(package, name, next((entry for entry in entries if entry.matches(package.name, name)), None))
+            if test.expected() == Verdict.NOT_RUN:
+                test.result = Outcome(Verdict.NOT_RUN, "listed")
+            tests.append(test)
+
+    for unused in set(entries) - {test.exception for test in tests}:
+        sys.exit(f"exceptions.txt: no test is left for {unused.package} {unused.test}")
+
+    if options.packages:
+        tests = [test for test in tests if test.package.name in options.packages]
+    return [test for test in tests if options.tests.search(test.name)] or sys.exit("no test matches")
+
+
+def run(test: Test, options: argparse.Namespace) -> None:
+    start = time.monotonic()
+    log = options.out / test.package.name / f"{test.name}.log"
+    skipped_subtests = test.exception.subtests if test.exception else ""
+    test.result = outcome.run(test.package, test.name, skipped_subtests, options.program.resolve(), log)
+    print(f"{test} {time.monotonic() - start:.0f}s\n", end="", flush=True)
+
+
+def judge(tests: list[Test], is_whole: bool) -> bool:
+    """A listed test that passes is unexpected too, so that the list stays true."""
+    unexpected = [test for test in tests if test.result.verdict != test.expected()]
+    for test in unexpected:
+        print(f"unexpected: {test}")
+
+    counts = Counter(test.result.verdict for test in tests)
+    passed = counts[Verdict.PASSED]
+    ran = passed + counts[Verdict.FAILED]
+    print(f"{passed} of {ran} pass. Not counted: {counts[Verdict.PARTIAL]} partial, {counts[Verdict.NOT_RUN]} not run.")
+
+    if is_whole and (ran < RUN_MIN or passed < PASSED_SHARE_MIN * ran):
+        print(f"At least {RUN_MIN} must run, and {PASSED_SHARE_MIN:.0%} of those must pass.")
+        return False
+    return not unexpected
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,5 @@
+//shim:for k8s.io/apiserver/pkg/server
+
+package server
+
+func SetHostnameFuncForTests(string) {}

@@ -1,0 +1,5 @@
+//shim:for k8s.io/kubernetes/pkg/controlplane/reconcilers
+
+package reconcilers
+
+type Type = string
