@@ -74,10 +74,13 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
     };
     let requested_groups = values("impersonate-group");
     let uid = values("impersonate-uid");
-    let Some(name) = values("impersonate-user").into_iter().next() else {
-        let is_partial = headers
-            .keys()
-            .any(|header| header.as_str().starts_with("impersonate-"));
+
+    // client-go sends an empty name with the other headers.
+    let name = values("impersonate-user").into_iter().next();
+    let Some(name) = name.filter(|name| !name.is_empty()) else {
+        let is_partial = headers.keys().any(|header| {
+            header != "impersonate-user" && header.as_str().starts_with("impersonate-")
+        });
         let error = || without_user(uid.first().map_or("", String::as_str), &requested_groups);
         return if is_partial { Err(error()) } else { Ok(None) };
     };
@@ -246,5 +249,15 @@ mod tests {
             let parts = read(&[("impersonate-user", name)]).unwrap().unwrap().parts;
             assert_eq!(parts, [("users", String::new(), name.to_owned())]);
         }
+    }
+
+    #[test]
+    fn an_empty_name_is_no_user() {
+        let mut headers = HeaderMap::new();
+        headers.insert("impersonate-user", "".parse().unwrap());
+        assert!(impersonation(&headers).unwrap().is_none());
+
+        headers.insert("impersonate-uid", "1".parse().unwrap());
+        assert_eq!(impersonation(&headers).unwrap_err().code, 400);
     }
 }
