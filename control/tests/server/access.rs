@@ -84,6 +84,29 @@ async fn an_agent_cannot_change_another_node() {
 }
 
 #[tokio::test]
+async fn an_agent_reads_only_the_certificate_requests_of_its_node() {
+    let world = World::single().await;
+    let requests = "/apis/certificates.k8s.io/v1/namespaces/default/podcertificaterequests";
+    let spec = json!({
+        "signerName": "a.io/pods", "nodeName": "a", "nodeUID": "1", "podName": "web", "podUID": "2",
+        "serviceAccountName": "robot", "serviceAccountUID": "3",
+    });
+    create(
+        &world.admin(0).await,
+        requests,
+        json!({"metadata": {"name": "web"}, "spec": spec}),
+    )
+    .await;
+
+    for (node, expected) in [("a", 200), ("b", 403)] {
+        let agent = world.agent(0, node).await;
+        let (code, answer) = call(&agent, "GET", &format!("{requests}/web"), Value::Null).await;
+        assert_eq!(code, expected, "{node}: {answer}");
+    }
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn health_checks_are_metrics_and_the_status_has_the_version() {
     let world = World::single().await;
     let admin = world.admin(0).await;

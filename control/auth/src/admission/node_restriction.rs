@@ -20,7 +20,9 @@ use serde_json::{Map, Value, json};
 
 use crate::authentication::token_request::{account_mismatch, uid_mismatch};
 use crate::authentication::user::{node_name, of_node};
-use crate::authorization::node::{LEASES, first_reference};
+use crate::authorization::node::{LEASES, NoPods, first_reference};
+use crate::authorization::rbac::roles_in;
+use crate::authorization::{self, Decision, ResourceRequest, authorize};
 
 const FOREIGN_LEASE: &str = "can only access node lease with the same name as the requesting node";
 const FOREIGN_SLICE: &str =
@@ -66,12 +68,10 @@ impl Plugin for NodeRestriction {
                 let get = |resource: &str, namespace: Option<&str>, name: &str| {
                     view.get("", resource, namespace, name)
                 };
-                return pod_certificate_error(
-                    node,
-                    certificates_v1::PodCertificateRequest::of(object),
-                    get,
-                )
-                .map_or(Ok(()), |why| Err(write.forbidden(&why)));
+                let request = certificates_v1::PodCertificateRequest::of(object);
+                let is_granted = || is_granted_signer(user, request, view);
+                return pod_certificate_error(node, request, get, is_granted)
+                    .map_or(Ok(()), |why| Err(write.forbidden(&why)));
             }
 
             let uid = |node: &str| {
@@ -303,11 +303,35 @@ fn is_own_certificate(
     !is_for_node || subject(spec.json()).is_ok_and(|subject| subject.common_name == of_node(node))
 }
 
+/// Whether a role lets the node ask a signer that the pod does not mount.
+fn is_granted_signer(
+    user: &User,
+    request: certificates_v1::PodCertificateRequest<'_>,
+    view: &dyn View,
+) -> bool {
+    // In a role, a slash would start a subresource.
+    let signer = request.spec().signer_name().replace('/', ":");
+    let right = authorization::Attributes::Resource(ResourceRequest {
+        verb: "request-serviceaccounts-podcertificate-signer",
+        group: "certificates.k8s.io",
+        resource: &signer,
+        namespace: request.metadata().namespace(),
+        name: request.spec().service_account_name(),
+        ..ResourceRequest::default()
+    });
+
+    matches!(
+        authorize(user, &right, &*roles_in(view), &NoPods),
+        Decision::Allowed
+    )
+}
+
 /// Signers believe what a PodCertificateRequest says about its pod, so all of it must be true.
 fn pod_certificate_error(
     node: &str,
     request: certificates_v1::PodCertificateRequest<'_>,
     get: impl Fn(&str, Option<&str>, &str) -> Option<Value>,
+    is_granted_signer: impl FnOnce() -> bool,
 ) -> Option<String> {
     let spec = request.spec();
     let namespace = Some(request.metadata().namespace());
@@ -350,7 +374,7 @@ fn pod_certificate_error(
         .flat_map(|volume| volume.projected().sources());
     let is_mounted =
         sources.any(|source| source.pod_certificate().signer_name() == spec.signer_name());
-    (!is_mounted).then(|| {
+    (!is_mounted && !is_granted_signer()).then(|| {
         format!(
             "the pod mounts no podCertificate of the signer {:?}",
             spec.signer_name()

@@ -53,7 +53,7 @@ pub fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPods) -> 
             "create" => Decision::Allowed,
             "list" | "watch" if is_scoped(node, resource) => Decision::Allowed,
             _ => denied(
-                "can only create podcertificaterequests, and list/watch them with spec.nodeName field selector",
+                "can only create podcertificaterequests, get its own, and list/watch them with spec.nodeName field selector",
             ),
         },
         ("resource.k8s.io", "resourceclaims", "") if resource.verb == "get" => {

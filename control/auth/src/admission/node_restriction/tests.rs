@@ -366,21 +366,23 @@ fn a_certificate_is_requested_only_for_an_own_pod_that_mounts_it() {
                  serviceAccountName: robot, serviceAccountUID: serviceaccounts}}",
     );
     assert_eq!(
-        pod_certificate_error("a", certificates_v1::PodCertificateRequest::of(&own), get),
+        pod_certificate_error(
+            "a",
+            certificates_v1::PodCertificateRequest::of(&own),
+            get,
+            || false
+        ),
         None
     );
     for field in own["spec"].as_object().unwrap().keys() {
         let mut forged = own.clone();
         forged["spec"][field] = "theirs".into();
-        assert!(
-            pod_certificate_error(
-                "a",
-                certificates_v1::PodCertificateRequest::of(&forged),
-                get
-            )
-            .is_some(),
-            "{field}"
-        );
+        let request = certificates_v1::PodCertificateRequest::of(&forged);
+        let is_allowed =
+            |is_granted| pod_certificate_error("a", request, get, || is_granted).is_none();
+
+        assert!(!is_allowed(false), "{field}");
+        assert_eq!(is_allowed(true), field == "signerName", "{field}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! What a node agent may read to mount the volumes of its pods: the PersistentVolumes of their
 //! claims, the Secrets that these name for nodes, the node's VolumeAttachments, and tokens for
-//! drivers. Its access to single ResourceSlices depends on the stored object in the same way.
+//! drivers. Its access to single ResourceSlices and PodCertificateRequests depends on the stored
+//! object in the same way.
 
 use std::sync::Arc;
 
@@ -8,11 +9,11 @@ use kontiki_auth::authorization::node::{BoundPods as _, Referent};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
 use kontiki_kinds::catalog::{Claim, kind};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{core_v1, resource_v1, storage_v1};
+use kontiki_schema::typed::{certificates_v1, core_v1, resource_v1, storage_v1};
 use serde_json::Value;
 
 use super::Gate;
-use crate::apiserver::api::core_kind;
+use crate::apiserver::api::{cache_key, core_kind};
 use crate::apiserver::watch_cache::WatchCache;
 
 impl Gate {
@@ -46,6 +47,14 @@ impl Gate {
                     .node_name()
                     == Some(node)
             }),
+            "podcertificaterequests" => {
+                cache.get(&cache_key(namespace, name)).is_some_and(|entry| {
+                    certificates_v1::PodCertificateRequest::of(&entry.object())
+                        .spec()
+                        .node_name()
+                        == node
+                })
+            }
             "persistentvolumes" => cache
                 .get(name)
                 .is_some_and(|entry| is_used(&entry.object())),
@@ -119,6 +128,7 @@ impl Gate {
         let deciding = match (read.group, read.resource, read.verb) {
             ("", "persistentvolumes" | "secrets", "get") => core_kind("persistentvolumes"),
             ("storage.k8s.io", "volumeattachments", "get")
+            | ("certificates.k8s.io", "podcertificaterequests", "get")
             | ("resource.k8s.io", "resourceslices", "get" | "update" | "patch" | "delete") => {
                 kind(read.group, read.resource)
             }
