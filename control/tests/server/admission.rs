@@ -366,7 +366,7 @@ async fn what_webhooks_and_policies_add_is_pruned_and_type_checked() {
             "{name}"
         );
     }
-    for (name, code) in [("mistyped", 500), ("mistyped-policy", 422)] {
+    for (name, code) in [("mistyped", 500), ("mistyped-policy", 403)] {
         assert_refused(
             &call(admin, "POST", MAPS, named(name)).await,
             code,
@@ -422,7 +422,7 @@ async fn policies_change_and_check_objects_by_their_parameters() {
     let without_settings = format!("{NAMESPACES}/kube-public/configmaps");
     assert_refused(
         &call(admin, "POST", &without_settings, named("painted")).await,
-        422,
+        403,
         "no params found",
     );
     world.stop().await;
