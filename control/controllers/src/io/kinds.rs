@@ -84,10 +84,10 @@ pub(crate) async fn follow(
         };
 
         if tokio::time::timeout(next, changes.next()).await.is_ok() {
-            // The server publishes a kind shortly after the definition is accepted. Others often
-            // come with it.
-            tokio::time::sleep(limits::DISCOVERY_DELAY).await;
+            // Changes often come together. Those during the pause start another round, because the
+            // server publishes a kind only shortly after its definition is accepted.
             while let Some(Some(_)) = changes.next().now_or_never() {}
+            tokio::time::sleep(limits::DISCOVERY_DELAY).await;
         }
     }
 }
