@@ -12,13 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use kontiki_auth::authentication::user::APISERVER;
+use kontiki_auth::authentication::user::{APISERVER, MASTERS};
 use kontiki_auth::authorization::defaults;
 use kontiki_auth::pki::{AGENT_CLIENT_NAME, ClusterPki, PkiError};
 use kontiki_informers::volumes::LOCAL_PROVISIONER;
 use kontiki_kinds::catalog::apiregistration::api_service;
 use kontiki_kinds::catalog::networking::ingress_class;
 use kontiki_kinds::catalog::scheduling::priority_class;
+use kontiki_kinds::catalog::service_ranges;
 use kontiki_kinds::catalog::storage::storage_class;
 use kontiki_kinds::catalog::{Context, Kind, Ranges, Target, User, kind};
 use kontiki_rules::annotations::ENFORCE_SIZE;
@@ -127,6 +128,9 @@ async fn create_objects(
         create_dns_service(api).await?;
     }
     create_service_cidr(api).await?;
+    if let Err(error) = add_second_family(api).await {
+        tracing::warn!(%error, "cannot add the IPv6 range to the default ServiceCIDR");
+    }
 
     for (name, value) in priority_class::SYSTEM_CLASSES {
         let class = json!({"metadata": {"name": name}, "value": value});
@@ -239,6 +243,30 @@ async fn create_dns_service(api: &Api) -> Result<(), ApiError> {
         }
         result => result,
     }
+}
+
+/// The cluster may have become dual-stack since its default ServiceCIDR was created.
+async fn add_second_family(api: &Api) -> Result<(), ApiError> {
+    let own = api.ranges().services;
+    if own.ipv6.is_none() {
+        return Ok(());
+    }
+
+    let edit = |old: &Value, _: &Context| {
+        let mut new = old.clone();
+        service_ranges::add_second_family(&mut new, own);
+        Ok(new)
+    };
+    // Policies that protect ServiceCIDRs know upstream's server by this group.
+    let options = WriteOptions::of(User::new(APISERVER, vec![MASTERS.to_owned()]));
+    let key = ObjectKey::new(
+        kind("networking.k8s.io", "servicecidrs"),
+        None,
+        service_ranges::DEFAULT,
+    );
+    api.modify(key, Target::Main, &options, edit)
+        .await
+        .map(drop)
 }
 
 /// Publishes the range of cluster IPs.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures::{FutureExt as _, StreamExt as _};
 use kontiki_kinds::catalog::custom::conditions;
 use kontiki_kinds::catalog::json_fields::set_meta;
-use kontiki_kinds::catalog::service_ranges::{DEFAULT, networks, offers};
+use kontiki_kinds::catalog::service_ranges::{DEFAULT, add_second_family, networks, offers};
 use kontiki_kinds::catalog::{Claims, Context, Target, kind};
 use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_rules::network::Family;
@@ -102,11 +102,7 @@ fn revised(api: &Api, cidr: &Value) -> Value {
         (!finalizers.is_empty()).then(|| finalizers.into()),
     );
 
-    // The cluster may have become dual-stack.
-    let own = api.ranges().services;
-    if meta.name() == DEFAULT && networks(cidr).eq([own.ipv4]) {
-        new["spec"]["cidrs"] = own.iter().map(|network| network.to_string()).collect();
-    }
+    add_second_family(&mut new, api.ranges().services);
     new
 }
 

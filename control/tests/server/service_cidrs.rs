@@ -1,9 +1,12 @@
 //! Further ranges for Services, and the IPAddresses that list what is taken.
 
+use kontiki_control::server::{ControlConfig, ControlPlane};
+use kontiki_eventually::eventually;
 use kontiki_harness::{Kubectl, await_eq, text};
 use serde_json::{Value, json};
 
 use crate::support::Cluster;
+use crate::support::world::{World, call};
 
 const CREATE: [&str; 3] = ["create", "-f", "-"];
 const READY: &str = ".status.conditions[0].status";
@@ -49,7 +52,15 @@ fn a_range_adds_addresses(kubectl: &Kubectl) {
     kubectl.file("create", &reservation.to_string());
     kubectl.file("create", &cidr("more", &["10.97.0.0/29", "fd00:97::/64"]));
     let spec = json!({"clusterIP": "fd00:97::7", "ipFamilies": ["IPv6", "IPv4"], "ipFamilyPolicy": "RequireDualStack"});
-    kubectl.file("create", &service("web", spec));
+    // Only the built-in Services of this user are held to the default range.
+    let as_server = [
+        "create",
+        "-f",
+        "-",
+        "--as=system:apiserver",
+        "--as-group=system:masters",
+    ];
+    kubectl.input(&service("web", spec)).run(&as_server);
     kubectl.await_field("servicecidr/more", READY, "True");
 
     let all = "10.96.0.1=kubernetes 10.96.0.2=kube-dns 10.97.0.1=mine 10.97.0.2=web fd00:97::7=web";
@@ -152,4 +163,27 @@ fn await_addresses(kubectl: &Kubectl, expected: &str) {
         },
         expected,
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_without_controllers_adds_its_second_family_to_the_default_range() {
+    let mut world = World::single().await;
+    let admin = &world.admin(0).await;
+    let path = "/apis/networking.k8s.io/v1/servicecidrs/kubernetes";
+    let cidrs = async || call(admin, "GET", path, Value::Null).await.1["spec"]["cidrs"].take();
+    eventually("the default range", async || cidrs().await.is_array()).await;
+
+    let folder = tempfile::tempdir().unwrap();
+    let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), folder.path().join("dual"));
+    config.run_controllers = false;
+    config.ranges.services = "10.96.0.0/16,fd00:96::/112".parse().unwrap();
+    let (_leadership, leads) = tokio::sync::watch::channel(false);
+    let server = ControlPlane::start(config, world.storage(), leads).await;
+    world.servers.push(server.unwrap());
+
+    eventually("the second family", async || {
+        cidrs().await[1] == "fd00:96::/112"
+    })
+    .await;
+    world.stop().await;
 }

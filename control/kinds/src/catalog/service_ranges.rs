@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use kontiki_rules::network::{Family, Network};
+use kontiki_rules::network::{Family, Network, Networks};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{metadata, networking_v1};
 use serde_json::Value;
@@ -162,6 +162,13 @@ pub fn conflict(
             "{network} {fact}, so no Service gets an address from this ServiceCIDR"
         ))
     })
+}
+
+/// Gives the default ServiceCIDR the IPv6 range of a cluster that has become dual-stack.
+pub fn add_second_family(cidr: &mut Value, own: Networks) {
+    if metadata(cidr).name() == DEFAULT && networks(cidr).eq([own.ipv4]) {
+        cidr["spec"]["cidrs"] = own.iter().map(|network| network.to_string()).collect();
+    }
 }
 
 /// As upstream, a ServiceCIDR without the condition is ready.

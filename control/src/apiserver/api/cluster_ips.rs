@@ -61,7 +61,9 @@ impl Index for IpAddresses {
 pub(super) fn follows_cidrs(write: &Attributes<'_>) -> bool {
     // Not `is`, because a write of the status allocates too.
     let is_service = write.kind.group.is_empty() && write.kind.resource == "services";
-    is_service && (write.old.is_some() || write.user.name != APISERVER)
+    let is_built_in =
+        write.user.name == APISERVER && matches!(write.name, "kubernetes" | "kube-dns");
+    is_service && (write.old.is_some() || !is_built_in)
 }
 
 impl Api {
