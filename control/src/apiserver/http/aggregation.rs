@@ -13,8 +13,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
-use http::Request;
-use http::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderName, HeaderValue, UPGRADE};
+use http::header::{
+    AUTHORIZATION, CONNECTION, HeaderMap, HeaderName, HeaderValue, LOCATION, UPGRADE,
+};
+use http::{Request, Response};
 use kontiki_auth::authentication::user::is_unambiguous;
 use kontiki_encodings::metrics::{Metric, Page};
 use kontiki_kinds::catalog::User;
@@ -153,8 +155,18 @@ impl Aggregator {
 
         let destination = service.destination().map_err(unavailable)?;
         let response = self.backends.send_out(&destination, request).await;
-        Ok(response.map_err(unavailable)?.map(Body::new))
+        reject_redirect(response.map_err(unavailable)?.map(Body::new))
     }
+}
+
+/// A client that follows a redirect may send its token to wherever the other server points.
+fn reject_redirect(response: Response<Body>) -> HandlerResult {
+    let location = response.headers().get(LOCATION);
+    if response.status().is_redirection() && location.is_some_and(|to| !to.is_empty()) {
+        let why = "the backend attempted to redirect this request, which is not permitted";
+        return Err(ApiError::new(502, "InternalError", why));
+    }
+    Ok(response)
 }
 
 fn unavailable(why: impl std::fmt::Display) -> ApiError {
@@ -221,6 +233,24 @@ fn exact_header(text: &str) -> Option<HeaderValue> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn redirects_do_not_reach_the_client() {
+        let passed_on = |status: u16, location: Option<&str>| {
+            let mut response = Response::builder().status(status);
+            if let Some(location) = location {
+                response = response.header(LOCATION, location);
+            }
+            reject_redirect(response.body(Body::empty()).unwrap())
+                .map(|response| response.status().as_u16())
+                .map_err(|error| error.code)
+        };
+
+        assert_eq!(passed_on(302, Some("https://other.example")), Err(502));
+        assert_eq!(passed_on(307, Some("/api/v1/secrets")), Err(502));
+        assert_eq!(passed_on(304, None), Ok(304));
+        assert_eq!(passed_on(201, Some("/apis/a.example/v1/bs/c")), Ok(201));
+    }
 
     #[test]
     fn clients_cannot_name_the_user() {
