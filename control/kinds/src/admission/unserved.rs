@@ -12,6 +12,16 @@ pub const UNSERVED: &[(&str, &str, &str)] = &[];
 /// Kind, path of the field, and what is missing. Pods have their own list.
 const UNSERVED_FIELDS: &[(&str, &str, &str)] = &[
     (
+        "CSIDriver",
+        "spec.nodeAllocatableUpdatePeriodSeconds",
+        "an agent asks for the limit only when the driver registers",
+    ),
+    (
+        "CSIDriver",
+        "spec.preventPodSchedulingIfMissing",
+        "the scheduler does not read it",
+    ),
+    (
         "CronJob",
         "spec.jobTemplate.spec.scheduling",
         "each pod is scheduled by itself",
@@ -75,6 +85,7 @@ fn has(object: &Value, path: &str) -> bool {
     let value = path.split('.').fold(object, |parent, field| &parent[field]);
     !value.is_null()
         && *value != 0
+        && value.as_bool() != Some(false)
         && *value != ""
         && value.as_array().is_none_or(|list| !list.is_empty())
 }
@@ -85,6 +96,16 @@ mod tests {
     use crate::admission::test_cluster::{Cluster, warnings};
 
     const DOCUMENT: &str = include_str!("../../../../docs/reference/kubernetes.md");
+
+    #[test]
+    fn a_switch_without_effect_gets_a_warning_only_if_it_is_on() {
+        let preventing = |is_on: bool| {
+            let driver = format!("{{spec: {{preventPodSchedulingIfMissing: {is_on}}}}}");
+            warnings(&Unserved, &Cluster::default(), "csidrivers", &driver)
+        };
+        assert_eq!(preventing(false), "");
+        assert!(preventing(true).starts_with("spec.preventPodSchedulingIfMissing has no effect"));
+    }
 
     #[test]
     fn a_level_that_would_lend_seats_gets_a_warning() {
