@@ -28,6 +28,7 @@ const PYTHON_SCRIPTS: &[&str] = &[
     "tests/conformance",
     "tests/containerd",
     "tests/controllers",
+    "tests/defaults",
     "tests/harness",
     "tests/integration",
     "tests/plan",

@@ -13,6 +13,7 @@ mod ci;
 mod clients;
 mod conformance;
 mod containerd;
+mod defaults;
 mod demo;
 mod dev_speed;
 mod dist;
@@ -94,6 +95,7 @@ cargo xtask <command>
                    --program, against that program (needs Go)
   integration [PACKAGE…] [--tests REGEX]  run Kubernetes' integration tests; with --program, against that program
                    (needs Go)
+  defaults check that each flag, configuration field and enabled feature gate of Kubernetes has a verdict (needs Go)
   simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
            and --planted shows that it finds planted bugs; with --controllers first, controllers and scheduler instead
   model-check      run spin on the model of Raft in which followers commit, and show that it finds planted bugs
@@ -156,6 +158,7 @@ fn main() -> ExitCode {
         "containerd-test" => containerd::test(&rest),
         "s3-test" => s3::test(&rest),
         "integration" => integration::test(&rest),
+        "defaults" => defaults::check(),
         "conformance" => conformance::test(&rest),
         "model-check" => model::command(&rest),
         "simulate" => simulate::command(&rest),

@@ -22,6 +22,7 @@ const RELEASE: &str = "RELEASE";
 const SUITES: &[Suite] = &[
     suite("ci", "ci", TREE),
     suite("public-items", "public-items", PROGRAM),
+    suite("defaults", "defaults", TREE),
     suite("test", "test --all", TREE),
     suite("upgrade-test", "upgrade-test", PROGRAM),
     suite("clients", "clients", PROGRAM),
