@@ -113,17 +113,7 @@ async fn create_objects(
         create_if_absent(api, core_kind("namespaces"), None, namespace).await?;
     }
 
-    let service = json!({
-        "metadata": {
-            "name": "kubernetes", "namespace": "default",
-            "labels": {"component": "apiserver", "provider": "kubernetes"},
-        },
-        "spec": {
-            "type": "ClusterIP", "clusterIP": kubernetes_service_ip(api.ranges()).to_string(), "sessionAffinity": "None",
-            "ports": [{"name": "https", "protocol": "TCP", "port": 443, "targetPort": port}],
-        },
-    });
-    create_if_absent(api, core_kind("services"), Some("default"), service).await?;
+    create_kubernetes_service(api, port).await?;
     if !disabled.contains(Part::Dns) {
         create_dns_service(api).await?;
     }
@@ -218,6 +208,21 @@ async fn create_ingress_class(api: &Api) -> Result<(), ApiError> {
     create_if_absent(api, kind, None, class).await?;
     api.storage().create(HAS_INGRESS_CLASS, "", &[], 0).await?;
     Ok(())
+}
+
+/// Creates the Service by which pods reach the servers.
+async fn create_kubernetes_service(api: &Api, port: u16) -> Result<(), ApiError> {
+    let service = json!({
+        "metadata": {
+            "name": "kubernetes", "namespace": "default",
+            "labels": {"component": "apiserver", "provider": "kubernetes"},
+        },
+        "spec": {
+            "type": "ClusterIP", "clusterIP": kubernetes_service_ip(api.ranges()).to_string(), "sessionAffinity": "None",
+            "ports": [{"name": "https", "protocol": "TCP", "port": 443, "targetPort": port}],
+        },
+    });
+    create_if_absent(api, core_kind("services"), Some("default"), service).await
 }
 
 /// Creates the Service of cluster DNS. It has no selector, because the node agents answer for it.

@@ -187,3 +187,18 @@ async fn a_server_without_controllers_adds_its_second_family_to_the_default_rang
     .await;
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_service_kubernetes_comes_back_after_its_deletion() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let path = "/api/v1/namespaces/default/services/kubernetes";
+
+    for (what, method) in [("its deletion", "DELETE"), ("its return", "GET")] {
+        eventually(what, async || {
+            call(admin, method, path, Value::Null).await.0 == 200
+        })
+        .await;
+    }
+    world.stop().await;
+}

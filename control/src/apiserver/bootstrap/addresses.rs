@@ -16,7 +16,7 @@ use kontiki_schema::typed;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{create_if_absent, system};
+use super::{create_if_absent, create_kubernetes_service, system};
 use crate::apiserver::api::{Api, ObjectKey, WriteOptions, core_kind};
 use crate::limits;
 
@@ -76,7 +76,17 @@ impl Registration {
                 .await?;
         }
 
-        self.publish().await
+        self.publish().await?;
+
+        // Somebody may have deleted it, by mistake or to move it to another range.
+        if self
+            .api
+            .cached("services", "default", "kubernetes")
+            .is_none()
+        {
+            create_kubernetes_service(&self.api, self.address.port()).await?;
+        }
+        Ok(())
     }
 
     async fn publish(&self) -> Result<(), ApiError> {
