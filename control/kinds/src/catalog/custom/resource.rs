@@ -114,17 +114,24 @@ impl CustomResource {
         self.api_version != self.stored_api_version
     }
 
-    /// Prunes and defaults a stored object by the version that it is stored in, so that all
+    /// Prunes a stored object, and defaults it by the version that it is stored in, so that all
     /// versions show the same values. Comes before any conversion.
     pub fn decode_stored(&self, object: &mut Value) {
-        let schema = self
+        let stored = self
             .schema_in(text(object, "/apiVersion"))
             .unwrap_or_else(|| self.schema());
+        // Releases up to 0.4.0 stored the fields of the version that was written, even those that
+        // the storage version lacks. They stay readable in a version that has them.
+        let known = if self.webhook.is_some() {
+            stored
+        } else {
+            self.schema()
+        };
 
         // Defaults first, because those of embedded metadata may have unknown fields.
-        structural::apply_defaults(object, schema);
+        structural::apply_defaults(object, stored);
         // What is malformed in the store is dropped, so there is no error to report.
-        let _ = structural::decode(object, schema, Origin::Store);
+        let _ = structural::decode(object, known, Origin::Store);
 
         if object["metadata"]["generation"].is_null() {
             set_meta(object, "generation", Some(1.into()));
@@ -400,5 +407,42 @@ impl Strategy for CustomResource {
             (Cow::Owned(name.to_owned()), shown)
         };
         self.compiled().selectable.iter().map(field).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of a definition whose storage version `v1` lacks the field `color` of `v2`.
+    fn widgets(version: &str) -> CustomResource {
+        let with = |name: &str, properties: Value| json!({"name": name, "schema": {"openAPIV3Schema": {"type": "object", "properties": properties}}});
+        let versions = [
+            with("v1", json!({})),
+            with("v2", json!({"color": {"type": "string"}})),
+        ];
+        let definition = json!({"spec": {"versions": versions}}).to_string();
+
+        let api_versions = ["a.example/v1", "a.example/v2"].map(str::to_owned);
+        let schemas = Arc::new(Schemas::new(definition.into(), api_versions.into_iter()));
+        CustomResource::new(
+            "a.example",
+            version,
+            "v1",
+            "WidgetList",
+            String::new(),
+            None,
+            schemas,
+        )
+    }
+
+    #[test]
+    fn a_field_that_an_older_release_has_stored_stays_readable() {
+        for (version, expected) in [("v1", json!(null)), ("v2", json!("red"))] {
+            let mut stored =
+                json!({"apiVersion": "a.example/v1", "metadata": {"name": "w"}, "color": "red"});
+            widgets(version).convert_from_storage(&mut stored);
+            assert_eq!(stored["color"], expected, "{version}");
+        }
     }
 }
