@@ -66,6 +66,17 @@ impl Controller for Jobs {
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
             Changed::Job(change) => keys.push(change.object().key()),
+            // The namespace waits for failed pods that a Job holds until they have successors.
+            Changed::Namespace(change)
+                if change.object().is_terminating() && change.alters(|it| it.is_terminating()) =>
+            {
+                keys.extend(
+                    cluster
+                        .jobs
+                        .in_namespace(change.object().name())
+                        .map(|job| job.key()),
+                );
+            }
             Changed::Pod(change) => {
                 for pod in change.old.iter().chain(&change.new) {
                     let owner = pod.controller().filter(|o| o.kind == KIND.kind);
