@@ -285,25 +285,27 @@ fn conditions<K: Owner>(owner: &K, missing: i64, attempt: &Attempt, now: Timesta
         .cloned()
         .collect();
 
-    if let Some(Failure::Rejected { message, .. }) = &attempt.last
-        && missing != 0
-    {
-        let reason = if missing > 0 {
-            "FailedCreate"
-        } else {
-            "FailedDelete"
-        };
-        // The first message stays. A new one for each attempt would be a write, and cause another
-        // sync.
-        let known = old
-            .iter()
-            .find(|c| c["type"] == "ReplicaFailure" && c["reason"] == reason);
-        conditions.push(known.cloned().unwrap_or_else(|| {
-            json!({
-                "type": "ReplicaFailure", "status": "True", "reason": reason, "message": message,
-                "lastTransitionTime": object::time(now),
-            })
-        }));
+    let Some(failure) = attempt.last.as_ref().filter(|_| missing != 0) else {
+        return conditions;
+    };
+    let reason = if missing > 0 {
+        "FailedCreate"
+    } else {
+        "FailedDelete"
+    };
+    let known = old
+        .iter()
+        .find(|c| c["type"] == "ReplicaFailure" && c["reason"] == reason);
+
+    match (known, failure) {
+        // The first message stays, since a new one would be a write, and cause another sync. So
+        // does the condition after a conflict, or two leaders would set and clear it in turn.
+        (Some(known), _) => conditions.push(known.clone()),
+        (None, Failure::Rejected { message, .. }) => conditions.push(json!({
+            "type": "ReplicaFailure", "status": "True", "reason": reason, "message": message,
+            "lastTransitionTime": object::time(now),
+        })),
+        (None, _) => {}
     }
     conditions
 }
