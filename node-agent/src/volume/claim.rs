@@ -80,8 +80,13 @@ pub(crate) fn volume_of<'a>(
     claim: &'a PersistentVolumeClaim,
 ) -> Result<&'a str, ClaimError> {
     let meta = &claim.metadata;
-    // A finalizer keeps a deleted claim as long as its pods run.
-    if meta.deletion_timestamp.is_some() && meta.finalizers.iter().flatten().next().is_none() {
+    // Only this finalizer keeps a deleted claim as long as its pods run.
+    let is_protected = meta
+        .finalizers
+        .iter()
+        .flatten()
+        .any(|name| name == "kubernetes.io/pvc-protection");
+    if meta.deletion_timestamp.is_some() && !is_protected {
         return Err(ClaimError::Deleted);
     }
 
@@ -273,11 +278,11 @@ mod tests {
         assert_eq!(
             checked(
                 named.clone(),
-                json!({"annotations": bound, "deletionTimestamp": deleted})
+                json!({"annotations": bound, "deletionTimestamp": deleted, "finalizers": ["f"]})
             ),
             "PVC is being deleted"
         );
-        let kept = json!({"annotations": bound, "deletionTimestamp": deleted, "finalizers": ["f"]});
+        let kept = json!({"annotations": bound, "deletionTimestamp": deleted, "finalizers": ["kubernetes.io/pvc-protection"]});
         assert_eq!(checked(named, kept), "disk");
 
         let ephemeral = json!({"name": "v", "ephemeral": {}});
