@@ -147,3 +147,6 @@ pub(crate) const CLAIMS_PER_SYNC_MAX: usize = 8;
 pub(crate) const RESERVATIONS_MAX: usize = 256;
 /// Shortest interval between counts of the pods that a DeviceTaintRule has yet to evict.
 pub(crate) const TAINT_RULE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Ports of mirrored subsets that share a slice. Further subsets get slices of their own.
+pub(crate) const MERGED_PORTS_MAX: usize = 100;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
 use kontiki_informers::object::Object;
+use serde_json::json;
 
 use super::{Group, Pending, selector};
 use crate::cluster::Cluster;
@@ -66,7 +67,40 @@ pub(super) fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group,
                 .extend(endpoints);
         }
     }
-    groups
+    merge_ports(groups)
+}
+
+/// As upstream, subsets with the same addresses share their slices.
+fn merge_ports(groups: BTreeMap<Group, Pending>) -> BTreeMap<Group, Pending> {
+    let mut merged = BTreeMap::new();
+    let mut by_endpoints: BTreeMap<String, (Group, Pending)> = BTreeMap::new();
+
+    for (group, pending) in groups {
+        let endpoints = json!(pending.endpoints).to_string();
+        match by_endpoints.get_mut(&endpoints) {
+            Some((first, _)) if can_merge(first, &group) => first.1.extend(group.1),
+            Some(_) => drop(merged.insert(group, pending)),
+            None => drop(by_endpoints.insert(endpoints, (group, pending))),
+        }
+    }
+
+    // Merged ports may be those of a further subset.
+    for (group, pending) in by_endpoints.into_values() {
+        merged
+            .entry(group)
+            .or_default()
+            .endpoints
+            .extend(pending.endpoints);
+    }
+    merged
+}
+
+/// The ports of a slice have distinct names.
+fn can_merge((_, ports): &Group, (_, others): &Group) -> bool {
+    ports.len() + others.len() <= limits::MERGED_PORTS_MAX
+        && ports
+            .iter()
+            .all(|(name, ..)| others.iter().all(|(other, ..)| other != name))
 }
 
 pub(super) fn annotations(cluster: &Cluster, service: &Service) -> BTreeMap<String, String> {

@@ -322,3 +322,19 @@ fn a_mirror_follows_the_annotations_of_its_endpoints() {
     let slice = simulation.cluster.endpoint_slices.iter().next().unwrap();
     assert_eq!(json!(slice.metadata.annotations), json!({"new": "2"}));
 }
+
+#[test]
+fn subsets_with_the_same_addresses_share_a_mirror_unless_port_names_collide() {
+    for (second_name, expected) in [
+        ("b", vec![(1, vec![80, 90])]),
+        ("a", vec![(1, vec![80]), (1, vec![90])]),
+    ] {
+        let subset = |name: &str, port: u16| json!({"addresses": [{"ip": "10.9.9.9"}], "ports": [{"name": name, "port": port}]});
+        let subsets = [subset("a", 80), subset(second_name, 90)];
+        let endpoints = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}, "subsets": subsets});
+
+        let mut found = slices(&settled([service(&json!({"selector": null})), endpoints]));
+        found.sort();
+        assert_eq!(found, expected);
+    }
+}
