@@ -56,6 +56,9 @@ func StartTestServer(_ context.Context, t testing.TB, setup TestServerSetup) (ku
 		t.Fatal(err)
 	}
 
+	// As upstream, these clients are not throttled.
+	server.ClientConfig.QPS = -1
+
 	if hooks.AdmissionControl != nil {
 		serveAdmission(t, kubernetes.NewForConfigOrDie(server.ClientConfig), hooks.AdmissionControl)
 	}
