@@ -318,7 +318,7 @@ impl Storage {
                 named.or_else(|| volumes::reserved(claim, self.volumes.by(&Index::Claim(key))));
             match volume {
                 Some(volume) if !volumes::is_reachable(volume, node) => Progress::Undone,
-                Some(_) if volumes::is_bound(claim) && !self.awaits_phase(claim) => Progress::Bound,
+                Some(_) if volumes::is_bound(claim) && !awaits_phase(claim) => Progress::Bound,
                 Some(_) => Progress::Pending,
                 None if claim.annotation(volumes::SELECTED_NODE) == Some(node.name()) => {
                     Progress::Pending
@@ -337,16 +337,6 @@ impl Storage {
         } else {
             Progress::Bound
         }
-    }
-
-    /// Clients expect the claims that have waited for a pod to show `Bound` once it has its node.
-    fn awaits_phase(&self, claim: &PersistentVolumeClaim) -> bool {
-        let phase = claim
-            .status
-            .as_ref()
-            .and_then(|status| status.phase.as_deref());
-        let class = volumes::class_of(claim, &self.classes);
-        phase == Some("Pending") && class.is_some_and(|class| volumes::waits_for_consumer(class))
     }
 
     /// A volume for each claim, or a provisioner that can make one on the node. `None` unless all
@@ -440,6 +430,15 @@ impl Storage {
             && volumes::local_obstacle(claim, class).is_none()
             && is_allowed
     }
+}
+
+/// The controller writes the phase after the binding. Clients expect it once the pod has its node.
+fn awaits_phase(claim: &PersistentVolumeClaim) -> bool {
+    let phase = claim
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
+    phase == Some("Pending") && claim.annotation(volumes::BOUND_BY_CONTROLLER).is_some()
 }
 
 /// Whether the change may make a pod schedulable.

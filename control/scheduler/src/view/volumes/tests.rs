@@ -459,6 +459,7 @@ fn the_node_with_most_free_storage_is_preferred() {
 fn a_pod_is_bound_once_its_claim_shows_that_it_is() {
     for (phase, expected) in [("Pending", Progress::Pending), ("Bound", Progress::Bound)] {
         let mut claim = claim("later", "disk");
+        claim["metadata"]["annotations"][volumes::BOUND_BY_CONTROLLER] = "yes".into();
         claim["status"] = json!({"phase": phase});
         let view = view([claim, volume("disk", "a", "later")]);
 
