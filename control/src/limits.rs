@@ -162,6 +162,9 @@ pub const OUTGOING_IDLE_MAX: usize = 64;
 pub const OUTGOING_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long their TLS settings are used. Then they are built again, and new connections are opened.
 pub const OUTGOING_TLS_AGE_MAX: Duration = Duration::from_secs(300);
+/// Claims of a pod that the transaction of its binding compares; etcd allows 128 compares. Further
+/// ones are only checked before it.
+pub(crate) const BINDING_CLAIMS_MAX: usize = 100;
 /// Rounds of concurrent writes behind one fence, after which the server pauses so that others get
 /// their turn.
 pub const FENCE_ROUNDS_MAX: u32 = 8;

@@ -21,7 +21,7 @@ use kontiki_informers::object::Object;
 use kontiki_informers::request::{JSON, MERGE_PATCH, request, send};
 use kontiki_informers::resource::{Key, Resource, Target};
 use kontiki_informers::watched::Watched;
-use kontiki_informers::{object, pods};
+use kontiki_informers::{object, pods, volumes};
 use kontiki_rules::annotations::TIMELINE;
 use kontiki_rules::events::EventRecord;
 use kube::Client;
@@ -33,12 +33,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::decide::{Decision, schedule};
 use super::epoch::Epoch;
-use super::limits;
 use super::metrics::{self, Outcome};
 use super::preempt::{Preemption, preempt};
 use super::profile::Profiles;
 use super::queue::PendingQueue;
 use super::view::ClusterView;
+use super::{REQUIRE_CLAIMS, limits};
 use crate::view::volumes::Progress;
 
 mod changes;
@@ -411,10 +411,9 @@ impl Driver {
         let clock = self.clock;
         let attempt = self.queue.attempt(&pod.key());
         let epoch = devices::claim_keys(&pod).next().and(self.allocator.epoch);
+        let path = binding_path(&pod, epoch);
 
         self.running.spawn(async move {
-            let path = format!("{}/binding", object::target(&Resource::POD, pod.as_ref()).path());
-            let path = epoch.map(|epoch| epoch.guard(&path)).unwrap_or(path);
             // With the uid, a pod that was recreated under the same name is not bound by mistake.
             let body = json!({
                 "apiVersion": "v1",
@@ -566,6 +565,18 @@ impl Driver {
             message,
         });
     }
+}
+
+/// With the binding's preconditions in the query.
+fn binding_path(pod: &Pod, epoch: Option<Epoch>) -> String {
+    let path = format!("{}/binding", object::target(&Resource::POD, pod).path());
+    let path = epoch.map(|epoch| epoch.guard(&path)).unwrap_or(path);
+    if volumes::claims_of(pod).next().is_none() {
+        return path;
+    }
+
+    let separator = if epoch.is_some() { '&' } else { '?' };
+    format!("{path}{separator}{REQUIRE_CLAIMS}=true")
 }
 
 /// A pod that loses its first claim to another pod must not go on to win the second.

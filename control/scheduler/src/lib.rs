@@ -42,6 +42,12 @@ pub mod view;
 
 /// `spec.schedulerName` of the default profile.
 pub const NAME: &str = "default-scheduler";
+/// Query parameter of a binding, which then commits only while no claim of the pod is missing or
+/// being deleted.
+///
+/// A deleted claim loses its finalizer once a list shows no bound pod that uses it. Without this
+/// precondition, a binding in flight could start a pod between that list and the claim's removal.
+pub const REQUIRE_CLAIMS: &str = "kontiki.requireClaims";
 
 /// Schedules pods until `shutdown`, with `watched` as the source of pods, nodes and all else that
 /// matters.

@@ -19,6 +19,7 @@ mod lists;
 mod next_record;
 mod optimistic;
 mod past;
+mod preconditions;
 mod recorder;
 mod repair;
 mod rewrite;
@@ -35,7 +36,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_kinds::admission::pod_security;
 use kontiki_kinds::catalog::{Catalog, Kind, Ranges, kind};
-use kontiki_kinds::verbs::{NamespaceState, check_namespace};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
@@ -50,7 +50,7 @@ pub(crate) use self::webhooks::{Timeout, Webhooks};
 pub(crate) use self::writes::{Removed, WriteOptions};
 use super::conversion::Converter;
 use super::watch_cache::WatchCache;
-use crate::storage::{Precondition, Storage, Stored};
+use crate::storage::{Storage, Stored};
 use crate::tasks::Tasks;
 
 /// Cheap to clone.
@@ -249,52 +249,6 @@ impl Api {
                 key.storage_key()
             ))
         })
-    }
-
-    /// Checks that a new object's namespace is active, and returns the precondition that it stays
-    /// so.
-    async fn require_namespace(
-        &self,
-        key: ObjectKey<'_>,
-        fresh: bool,
-    ) -> Result<Option<Precondition>, ApiError> {
-        let Some(namespace) = key.namespace else {
-            return Ok(None);
-        };
-        let (mut state, mut precondition) = self.namespace_state(namespace, fresh).await?;
-        // The cache may be stale, so only the store can refuse.
-        if state != NamespaceState::Active && !fresh {
-            (state, precondition) = self.namespace_state(namespace, true).await?;
-        }
-        check_namespace(key.kind, namespace, key.name, state).map(|()| precondition)
-    }
-
-    /// State of a namespace, and the precondition that it is unchanged at the write. Reads the
-    /// watch cache first, unless `fresh`.
-    async fn namespace_state(
-        &self,
-        namespace: &str,
-        fresh: bool,
-    ) -> Result<(NamespaceState, Option<Precondition>), ApiError> {
-        let kind = core_kind("namespaces");
-        let key = ObjectKey::new(kind, None, namespace);
-
-        let cache = self.inner.caches.cache(kind);
-        let cached = if fresh { None } else { cache.get(namespace) };
-        let (object, revision) = match cached {
-            Some(entry) => (cache.parsed(&entry), entry.revision),
-            None => match self.read(key).await {
-                Ok((object, revision)) => (Arc::new(object), revision),
-                Err(error) if error.code == 404 => return Ok((NamespaceState::Missing, None)),
-                Err(error) => return Err(error),
-            },
-        };
-
-        let unchanged = Precondition::At {
-            key: key.storage_key().into(),
-            mod_revision: revision,
-        };
-        Ok((NamespaceState::of(&object), Some(unchanged)))
     }
 
     /// An object of a core kind, as the watch cache has it.

@@ -543,6 +543,51 @@ async fn a_create_for_an_outdated_version_of_its_job_conflicts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_binding_that_requires_its_claims_conflicts_once_one_is_deleted() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let pods = "/api/v1/namespaces/default/pods";
+    let claims = "/api/v1/namespaces/default/persistentvolumeclaims";
+    let size = json!({"requests": {"storage": "1Gi"}});
+    let claim = json!({
+        "metadata": {"name": "data", "finalizers": ["example.com/hold"]},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": size},
+    });
+    create(admin, claims, claim).await;
+
+    let bind = async |name: &str, claim: &str, query: &str| {
+        let spec = json!({
+            "schedulerName": "nobody",
+            "containers": [{"name": "c", "image": "i"}],
+            "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}],
+        });
+        let pod = json!({"metadata": {"name": name}, "spec": spec});
+        create(admin, pods, pod).await;
+
+        let path = format!("{pods}/{name}/binding?{query}");
+        let binding = json!({"metadata": {"name": name}, "target": {"name": "n"}});
+        let (code, status) = call(admin, "POST", &path, binding).await;
+        format!("{code} {}", status["message"].as_str().unwrap_or_default())
+    };
+    let required = &format!("{}=true", kontiki_scheduler::REQUIRE_CLAIMS);
+    assert_eq!(bind("early", "data", required).await, "201 ");
+
+    let (code, _) = call(admin, "DELETE", &format!("{claims}/data"), Value::Null).await;
+    assert_eq!(code, 200);
+    assert_eq!(
+        bind("late", "data", required).await,
+        r#"409 Operation cannot be fulfilled on pods/binding "late": persistentvolumeclaim "data" is being deleted"#
+    );
+    assert_eq!(
+        bind("lost", "other", required).await,
+        r#"409 Operation cannot be fulfilled on pods/binding "lost": persistentvolumeclaim "other" not found"#
+    );
+    // The bindings of other schedulers are accepted, as upstream.
+    assert_eq!(bind("foreign", "data", "").await, "201 ");
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_patches_without_a_precondition_all_succeed() {
     const WRITERS: usize = 60;
     let world = World::single().await;

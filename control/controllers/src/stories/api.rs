@@ -15,6 +15,7 @@ use kontiki_kinds::catalog::core::{namespace, pod};
 use kontiki_kinds::catalog::policy::eviction::{self, Eviction};
 use kontiki_kinds::catalog::{self, Context, Kind, Ranges, Target, User};
 use kontiki_kinds::verbs::{self, DeleteOptions, Deletion, NamespaceState, Update};
+use kontiki_scheduler::REQUIRE_CLAIMS;
 use kontiki_schema::patch;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::metadata;
@@ -34,14 +35,16 @@ pub(super) struct Request {
     pub subresource: String,
     pub body: Value,
     job_version: Option<String>,
+    requires_claims: bool,
 }
 
 impl Request {
     pub(super) fn new(sender: &'static str, method: &str, path: &str, body: Value) -> Self {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
-        let job_version = query
-            .split_once('=')
-            .filter(|(name, _)| *name == JOB_VERSION);
+        let parameter = |wanted: &str| {
+            let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+            pairs.find_map(|(name, value)| (name == wanted).then(|| value.to_owned()))
+        };
         let segments: Vec<&str> = path.split('/').collect();
         let (group, rest) = match segments[1] {
             "api" => ("", &segments[3..]),
@@ -61,7 +64,8 @@ impl Request {
             key: Key::new(namespace, name),
             subresource: rest.get(2).copied().unwrap_or_default().to_owned(),
             body,
-            job_version: job_version.map(|(_, version)| version.into()),
+            job_version: parameter(JOB_VERSION),
+            requires_claims: parameter(REQUIRE_CLAIMS).is_some(),
         }
     }
 
@@ -224,6 +228,14 @@ impl Api {
             ("PUT", "finalize") => (namespace::finalize(body, &old), Target::Exact),
             _ => panic!("not simulated: {request}"),
         };
+
+        if request.requires_claims {
+            let Key { namespace, name } = &request.key;
+            for claim in pod::binding::claims(&new) {
+                let found = self.find("persistentvolumeclaims", &Key::new(namespace, &claim));
+                pod::binding::check_claim(name, &claim, found.map(Arc::as_ref))?;
+            }
+        }
 
         let update = verbs::update(kind, request.namespace(), &old, new, target, ctx)?;
         Ok(match update {

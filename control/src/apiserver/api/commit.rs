@@ -17,9 +17,7 @@ use kontiki_kinds::admission::{Attributes, ownership};
 use kontiki_kinds::catalog::service_ranges::ClusterIps;
 use kontiki_kinds::catalog::{self, Claims, Context, Taken};
 use kontiki_kinds::verbs;
-use kontiki_scheduler::epoch;
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::metadata;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -341,55 +339,8 @@ impl Api {
         }
     }
 
-    /// The precondition that the object's Job has the version that the request names, if any.
-    async fn require_job(
-        &self,
-        commit: &Commit<'_>,
-        object: &Value,
-        is_retry: bool,
-    ) -> Result<Option<Precondition>, ApiError> {
-        let Some(version) = commit.options.job_version else {
-            return Ok(None);
-        };
-        let mut owners = metadata(object).owner_references().iter();
-        let owner = owners.find(|owner| owner.controller() == Some(true) && owner.kind() == "Job");
-        let Some(owner) = owner else {
-            return Ok(None);
-        };
-
-        let job = ObjectKey::new(
-            catalog::kind("batch", "jobs"),
-            commit.key.namespace,
-            owner.name(),
-        );
-        self.require_version(job, version, is_retry).await.map(Some)
-    }
-
-    async fn require_version(
-        &self,
-        key: ObjectKey<'_>,
-        version: i64,
-        is_retry: bool,
-    ) -> Result<Precondition, ApiError> {
-        // The store does not say which precondition has failed.
-        if is_retry && self.read(key).await?.1 != version {
-            let why = "the object has been modified";
-            return Err(ApiError::conflict(
-                &key.kind.group,
-                &key.kind.resource,
-                key.name,
-                why,
-            ));
-        }
-
-        Ok(Precondition::At {
-            key: key.storage_key().into(),
-            mod_revision: version,
-        })
-    }
-
-    /// One transaction. `None` if the namespace, the Job, the epoch, the fence or the encryption
-    /// keys have changed.
+    /// One transaction. `None` if the fence, the encryption keys or one of the
+    /// [preconditions](super::preconditions) have changed.
     async fn attempt(
         &self,
         commit: &Commit<'_>,
@@ -405,16 +356,7 @@ impl Api {
             ..
         } = *commit;
         let mut preconditions: Vec<_> = fence.into_iter().collect();
-        // Only a create needs an active namespace.
-        if expected == 0 {
-            preconditions.extend(self.require_namespace(key, is_retry).await?);
-            preconditions.extend(self.require_job(commit, object, is_retry).await?);
-        }
-        if let Some(version) = options.allocator_epoch {
-            let leases = catalog::kind("coordination.k8s.io", "leases");
-            let lease = ObjectKey::new(leases, Some(epoch::LEASE_NAMESPACE), epoch::LEASE);
-            preconditions.push(self.require_version(lease, version, is_retry).await?);
-        }
+        preconditions.extend(self.preconditions(commit, object, is_retry).await?);
 
         if write.dry_run {
             return Ok(Some(Outcome::DryRun));

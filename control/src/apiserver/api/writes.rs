@@ -45,6 +45,8 @@ pub(crate) struct WriteOptions {
     pub job_version: Option<i64>,
     /// See [`kontiki_scheduler::epoch`].
     pub allocator_epoch: Option<i64>,
+    /// See [`kontiki_scheduler::REQUIRE_CLAIMS`].
+    pub requires_claims: bool,
     /// What the query says besides, for policies and webhooks: `fieldManager` and
     /// `fieldValidation`.
     pub given: Value,

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use kontiki_kinds::catalog::core::pod::is_mirror;
+use kontiki_kinds::catalog::core::pod::{claim_name, is_mirror};
 use kontiki_kinds::catalog::json_fields::text;
 use kontiki_schema::typed::core_v1;
 use serde_json::Value;
@@ -197,11 +197,7 @@ fn volume_references(volume: core_v1::Volume<'_>, pod: &str, add: &mut impl FnMu
         add(Referent::Secret, source.secret().name());
         add(Referent::ConfigMap, source.config_map().name());
     }
-    add(
-        Referent::Claim,
-        volume.persistent_volume_claim().claim_name(),
-    );
-    if volume.ephemeral().is_present() {
-        add(Referent::Claim, &format!("{pod}-{}", volume.name()));
+    if let Some(claim) = claim_name(pod, volume) {
+        add(Referent::Claim, &claim);
     }
 }

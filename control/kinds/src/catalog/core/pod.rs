@@ -37,6 +37,15 @@ pub fn is_mirror(pod: &Value) -> bool {
         .contains_key(MIRROR)
 }
 
+/// The name of the PersistentVolumeClaim that backs a volume of the pod with this name.
+pub fn claim_name(pod: &str, volume: core_v1::Volume<'_>) -> Option<String> {
+    match volume.persistent_volume_claim().present() {
+        Some(source) => Some(source.claim_name().to_owned()),
+        None if volume.ephemeral().is_present() => Some(format!("{pod}-{}", volume.name())),
+        None => None,
+    }
+}
+
 #[derive(Debug)]
 pub struct Pod;
 

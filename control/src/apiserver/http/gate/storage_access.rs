@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use kontiki_auth::authorization::node::{BoundPods as _, Referent};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
+use kontiki_kinds::catalog::core::pod::claim_name;
 use kontiki_kinds::catalog::{Claim, kind};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{certificates_v1, core_v1, resource_v1, storage_v1};
@@ -84,12 +85,8 @@ impl Gate {
     }
 
     fn driver_of(&self, pod: core_v1::Pod<'_>, volume: core_v1::Volume<'_>) -> Option<String> {
-        let claim = match volume.persistent_volume_claim().present() {
-            Some(source) => source.claim_name().to_owned(),
-            None if volume.ephemeral().is_present() => {
-                format!("{}-{}", pod.metadata().name(), volume.name())
-            }
-            None => return Some(volume.csi().present()?.driver().to_owned()),
+        let Some(claim) = claim_name(pod.metadata().name(), volume) else {
+            return Some(volume.csi().present()?.driver().to_owned());
         };
 
         let namespace = pod.metadata().namespace();

@@ -8,6 +8,7 @@ use kontiki_kinds::admission::{Operation, pod_topology_labels};
 use kontiki_kinds::catalog::core::{namespace, pod};
 use kontiki_kinds::catalog::{Context, Target, group_version};
 use kontiki_kinds::verbs::check_path;
+use kontiki_kinds::verbs::list::flag;
 use kontiki_schema::Gvk;
 use kontiki_schema::apply::without_managed_fields;
 use kontiki_schema::status::{ApiError, FieldError};
@@ -142,6 +143,10 @@ impl Resources {
                 .await?
         } else {
             self.admit_binding(call, key, &mut binding).await?
+        };
+        let options = WriteOptions {
+            requires_claims: flag(&call.query, kontiki_scheduler::REQUIRE_CLAIMS),
+            ..options
         };
 
         pod_topology_labels::copy_labels(&mut binding, "/target/name", self.api.admission());

@@ -1,9 +1,12 @@
 //! The `binding` subresource, through which a scheduler assigns a pod to a node.
 
+use std::collections::BTreeSet;
+
 use kontiki_schema::status::{ApiError, FieldError};
-use kontiki_schema::typed::core_v1;
+use kontiki_schema::typed::{core_v1, metadata};
 use serde_json::{Value, json};
 
+use super::claim_name;
 use crate::catalog::{Context, json_fields};
 
 /// Assigns the pod to the node of the binding, merges the binding's labels and annotations, and
@@ -76,6 +79,29 @@ pub fn bind_into(mut bound: Value, binding: &Value, ctx: &Context) -> Result<Val
     }
     set_scheduled(&mut bound, &ctx.now);
     Ok(bound)
+}
+
+/// The names of the pod's PersistentVolumeClaims.
+pub fn claims(pod: &Value) -> BTreeSet<String> {
+    let pod = core_v1::Pod::of(pod);
+    let volumes = pod.spec().volumes().iter();
+    volumes
+        .filter_map(|volume| claim_name(pod.metadata().name(), volume))
+        .collect()
+}
+
+/// Checks one of the [`claims`] for a binding that requires them.
+///
+/// # Errors
+/// A conflict if the claim is missing or is being deleted.
+pub fn check_claim(pod: &str, name: &str, claim: Option<&Value>) -> Result<(), ApiError> {
+    let state = match claim {
+        None => "not found",
+        Some(claim) if metadata(claim).deletion_timestamp().is_some() => "is being deleted",
+        Some(_) => return Ok(()),
+    };
+    let why = format!("persistentvolumeclaim {name:?} {state}");
+    Err(ApiError::conflict("", "pods/binding", pod, &why))
 }
 
 fn target_errors(binding: core_v1::Binding<'_>) -> Vec<FieldError> {
