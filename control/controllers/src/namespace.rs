@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::Action;
+use kontiki_informers::action::{Action, Failure};
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::ownership::Vertex;
@@ -19,6 +19,8 @@ use serde_json::{Value, json};
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, Plan, Step};
+
+const CONTENT_FAILURE: &str = "NamespaceDeletionContentFailure";
 
 #[derive(Debug)]
 pub(crate) struct Namespaces;
@@ -180,13 +182,13 @@ fn conditions(
         .iter()
         .map(|(f, n)| format!("{f} in {n} resource instances"))
         .collect();
-    let failed = match &attempt.last {
-        Some(failure) if !failure.is_stale_cache() => Some(failure),
-        Some(_) | None => None,
-    };
-    let error = failed
-        .map(|f| format!("Failed to delete all resource types, 1 remaining: {f}"))
+
+    let old = namespace
+        .status
+        .as_ref()
+        .and_then(|s| s.conditions.as_deref())
         .unwrap_or_default();
+    let error = content_failure(old, attempt);
 
     let facts = [
         (
@@ -208,9 +210,9 @@ fn conditions(
             ),
         ),
         (
-            "NamespaceDeletionContentFailure",
-            failed.is_some(),
-            ("ContentDeletionFailed", error),
+            CONTENT_FAILURE,
+            error.is_some(),
+            ("ContentDeletionFailed", error.unwrap_or_default()),
             (
                 "ContentDeleted",
                 "All content successfully deleted, may be waiting on finalization",
@@ -242,11 +244,6 @@ fn conditions(
         ),
     ];
 
-    let old = namespace
-        .status
-        .as_ref()
-        .and_then(|s| s.conditions.as_deref())
-        .unwrap_or_default();
     // A namespace that goes at once needs no write.
     if old.is_empty() && facts.iter().all(|(_, holds, ..)| !holds) {
         return None;
@@ -274,6 +271,22 @@ fn conditions(
         })
         .collect();
     Some(conditions)
+}
+
+/// The message of [`CONTENT_FAILURE`], if that holds.
+fn content_failure(old: &[NamespaceCondition], attempt: &Attempt) -> Option<String> {
+    match attempt.last.as_ref()? {
+        // A conflict says nothing about the deletions. If it cleared the condition, two leaders
+        // would set and clear it in turn.
+        Failure::Conflict(_) => {
+            let known = old.iter().find(|c| c.type_ == CONTENT_FAILURE);
+            known.filter(|c| c.status == "True")?.message.clone()
+        }
+        failure if failure.is_stale_cache() => None,
+        failure => Some(format!(
+            "Failed to delete all resource types, 1 remaining: {failure}"
+        )),
+    }
 }
 
 #[cfg(test)]

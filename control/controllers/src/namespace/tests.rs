@@ -57,6 +57,30 @@ fn an_active_namespace_is_ignored() {
 }
 
 #[test]
+fn a_conflict_keeps_the_last_failure() {
+    let written = |namespace: &Value, last: Failure| {
+        let cluster = Cluster::default().with([namespace.clone(), object("Pod", "p", false)]);
+        let attempt = Attempt {
+            failures: 1,
+            last: Some(last),
+        };
+        let plan = Namespaces.reconcile(&cluster, &Key::cluster("a"), &attempt, now());
+        plan.actions().find_map(|action| match action {
+            Action::Patch { patch, .. } => Some(patch["status"]["conditions"].clone()),
+            _ => None,
+        })
+    };
+    let mut namespace = terminating();
+    let conditions = written(&namespace, Failure::NoResponse("timeout".into())).unwrap();
+    assert_eq!(conditions[2]["reason"], "ContentDeletionFailed");
+    namespace["status"]["conditions"] = conditions;
+
+    assert_eq!(written(&namespace, Failure::Conflict(String::new())), None);
+    let cleared = written(&namespace, Failure::StillExists(String::new())).unwrap();
+    assert_eq!(cleared[2]["reason"], "ContentDeleted");
+}
+
+#[test]
 fn pods_are_deleted_before_other_objects() {
     let job = object("Job", "j", false);
     assert_eq!(
