@@ -4,6 +4,7 @@
 //! gone differently, it says what that leaves [`Open`]. Everything else is still compared.
 
 mod cascades;
+mod jobs;
 mod open;
 #[cfg(test)]
 mod tests;
@@ -13,20 +14,22 @@ use serde_json::Value;
 
 use self::open::Open;
 use super::state::State;
-use super::trace::Trace;
+use super::trace::{Id, Trace};
 
 /// The same step without faults and with them.
 type Runs<'a> = [&'a Trace; 2];
 type Recogniser = fn(&Value, Runs<'_>) -> Option<Vec<Open>>;
 
-const RACES: [(&str, Recogniser); 7] = [
+const RACES: [(&str, Recogniser); 9] = [
     ("surplus replica", workloads::surplus_replica),
     ("two owners", cascades::two_owners),
     ("refused daemon", workloads::refused_daemon),
     ("fullest node", workloads::fullest_node),
-    ("regrown set", workloads::regrown_set),
+    ("reversed scaling", workloads::reversed_scaling),
+    ("interrupted scale-down", workloads::interrupted_scale_down),
     ("non-blocking dependent", cascades::non_blocking_dependent),
     ("unseen progress", workloads::unseen_progress),
+    ("unseen termination", jobs::unseen_termination),
 ];
 
 /// Returns the names of the races that have gone differently.
@@ -46,6 +49,10 @@ pub(super) fn compare(runs: Runs<'_>) -> Result<Vec<&'static str>, String> {
 
     let [expected, found] = runs.map(|run| State::of(&open::remainder(run, &open)));
     expected.difference(&found).map_or(Ok(races), Err)
+}
+
+fn id_if(object: &Value, kinds: &[&str]) -> Option<Id> {
+    Some(Id::of(object)).filter(|id| kinds.contains(&id.kind.as_str()))
 }
 
 fn differs<'a, T: PartialEq>([calm, faulty]: Runs<'a>, fact: impl Fn(&'a Trace) -> T) -> bool {

@@ -21,6 +21,8 @@ pub(super) enum Open {
     RevisionsBelow(i64),
     /// The condition `Progressing` of this Deployment.
     Progress(Id),
+    /// The conditions of this Job.
+    Verdict(Id),
     /// How far the deletion of this object has come, as long as something holds it up.
     Deletion(Id),
     /// Whether this owner, once it is deleted, still waits for its dependents.
@@ -62,9 +64,11 @@ impl Open {
                         .any(|it| owners(object).contains(&Id::of(it)))
             }
             Self::Wait(owner) => *owner == id && is_terminating(object),
-            Self::Survivors(_) | Self::Readiness(_) | Self::Progress(_) | Self::Deletion(_) => {
-                false
-            }
+            Self::Survivors(_)
+            | Self::Readiness(_)
+            | Self::Progress(_)
+            | Self::Verdict(_)
+            | Self::Deletion(_) => false,
         }
     }
 
@@ -95,6 +99,7 @@ impl Open {
                     .filter(|it| it["type"] == "Progressing")
                     .for_each(|it| *it = Value::Null);
             }
+            (Self::Verdict(job), _) if *job == id => object["status"]["conditions"] = Value::Null,
             _ => {}
         }
     }

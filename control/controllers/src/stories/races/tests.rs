@@ -15,6 +15,7 @@ fn kind(name: &str) -> &'static str {
         "d" => "Deployment",
         "r" => "ReplicaSet",
         "a" => "DaemonSet",
+        "j" => "Job",
         "p" => "Pod",
         _ => "ConfigMap",
     }
@@ -131,9 +132,89 @@ fn only_a_set_that_was_shrunk_may_replace_its_pods() {
     let regrown = steady.set("r", replicas, 0).set("r", replicas, 1);
     let replace = |run: &Trace| run.remove("p1").create(1, "p2", "r");
 
-    assert_race(&regrown, &replace(&regrown), "regrown set");
+    assert_race(&regrown, &replace(&regrown), "reversed scaling");
     assert_differs(&steady, &replace(&steady), "- Pod * of step 01");
     assert_differs(&regrown, &regrown.remove("p1"), "- Pod");
+}
+
+#[test]
+fn only_a_set_that_has_grown_may_keep_its_new_pod_instead_of_an_old_one() {
+    let replicas = ["spec", "replicas"];
+    let steady =
+        Trace::starting_with([object("r", &["d"]), pod("p1", "r", "a")]).set("r", replicas, 1);
+    let grown = steady.set("r", replicas, 2).create(1, "p2", "r");
+    let shrunk = grown.set("r", replicas, 1);
+
+    assert_race(
+        &shrunk.remove("p2"),
+        &shrunk.remove("p1"),
+        "reversed scaling",
+    );
+    assert_differs(
+        &grown.remove("p2"),
+        &grown.remove("p1"),
+        "- Pod * of step 01",
+    );
+}
+
+#[test]
+fn only_a_later_deletion_on_another_node_may_differ_in_a_scale_down() {
+    let of = |owners: &[&str]| {
+        let pods = [("p1", "a"), ("p2", "a"), ("p3", "b")].map(|(name, node)| pod(name, "r", node));
+        Trace::starting_with(pods.into_iter().chain([object("r", owners)]))
+    };
+    let planned = |run: &Trace| run.remove("p1").remove("p2");
+    let reranked = |run: &Trace| run.remove("p1").remove("p3");
+    let full = of(&["d"]);
+    let calm = planned(&full);
+
+    assert_race(&calm, &reranked(&full), "interrupted scale-down");
+    let overlapping = reranked(&full).remove("p2");
+    assert_race(
+        &calm,
+        &overlapping.create(2, "p4", "r"),
+        "interrupted scale-down",
+    );
+    assert_differs(&calm, &overlapping, "- Pod");
+    assert_differs(&calm, &full.remove("p3").remove("p1"), "- Pod * of step 01");
+    assert_differs(
+        &full.remove("p1"),
+        &reranked(&full).create(1, "p4", "r"),
+        "- Pod",
+    );
+    assert_differs(
+        &planned(&of(&[])),
+        &reranked(&of(&[])),
+        "- Pod * of step 01",
+    );
+}
+
+#[test]
+fn only_a_job_that_has_seen_its_deleted_pod_terminate_may_succeed() {
+    let running = Trace::starting_with([object("job", &[]), pod("p", "job", "a")]);
+    let mut deleted = running.remove("p");
+    deleted.writes[0].term = None;
+    let decide = |run: &Trace, verdict, terminating| {
+        run.set("job", ["status", "terminating"], terminating)
+            .set("job", ["status", "conditions"], json!([{"type": verdict}]))
+            .set("job", ["status", "terminating"], 0)
+    };
+    let seen = |run| decide(run, "SuccessCriteriaMet", 1);
+    let unseen = |run| decide(run, "FailureTarget", 0);
+    let calm = seen(&deleted);
+
+    assert_race(&calm, &unseen(&deleted), "unseen termination");
+    assert_differs(
+        &calm,
+        &decide(&deleted, "FailureTarget", 1),
+        "FailureTarget",
+    );
+    assert_differs(&seen(&running), &unseen(&running), "FailureTarget");
+    assert_differs(
+        &calm,
+        &unseen(&deleted).set("job", ["status", "failed"], 2),
+        "failed=2",
+    );
 }
 
 #[test]

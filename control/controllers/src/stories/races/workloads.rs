@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use kontiki_schema::typed::{apps_v1, metadata};
 use serde_json::Value;
 
-use super::{Open, Runs, differs};
-use crate::stories::node;
+use super::{Open, Runs, differs, id_if};
 use crate::stories::trace::{Id, Trace, Write, owners};
+use crate::stories::{api, node};
 
 /// Two leaders replace one replica under different names, and the surplus costs an older pod.
 pub(super) fn surplus_replica(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
@@ -23,15 +23,44 @@ pub(super) fn surplus_replica(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> 
     (has_surplus && differs(runs, |run| run.victims(&id).len())).then(|| replaced_pods(set, runs))
 }
 
-/// A Deployment shrinks a ReplicaSet and grows it again, before or after its pods are deleted.
-pub(super) fn regrown_set(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
+/// A Deployment shrinks a ReplicaSet and grows it, in either order. The second change comes before
+/// or after the pods have followed the first.
+pub(super) fn reversed_scaling(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let id = id_if(set, &["ReplicaSet"])?;
-    let regrows = |run: &Trace| {
-        let changes = run.writes_to(&id).map(|it| it.increase("/spec/replicas"));
-        changes.skip_while(|by| *by >= 0).any(|by| by > 0)
+    let reverses = |run: &Trace| {
+        let changes = || run.writes_to(&id).map(|it| it.increase("/spec/replicas"));
+        changes().any(|by| by < 0) && changes().any(|by| by > 0)
     };
 
-    let is_race = runs.into_iter().all(regrows) && differs(runs, |run| run.victims(&id).len());
+    let is_race = runs.into_iter().all(reverses) && differs(runs, |run| run.victims(&id).len());
+    is_race.then(|| replaced_pods(set, runs))
+}
+
+/// A ReplicaSet ranks its pods again after only some of its deletions, when another node is the
+/// fullest. If the others still arrive, the set replaces the pod that it has lost too many.
+pub(super) fn interrupted_scale_down(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
+    let id = id_if(set, &["ReplicaSet"])?;
+    // Nodes do not matter to a set without a Deployment.
+    owners(set).first()?;
+
+    // The names of pods differ between runs.
+    let describe = |pod: &Value| (api::birth(pod).to_owned(), node::name(pod).to_owned());
+    let [mut planned, deleted] =
+        runs.map(|run| -> Vec<_> { run.victims(&id).into_iter().map(describe).collect() });
+    let planned_nodes = nodes_of_victims(&id, runs[0]);
+    let is_unplanned = |victim| match planned.iter().position(|it| it == victim) {
+        Some(at) => {
+            planned.remove(at);
+            false
+        }
+        None => true,
+    };
+
+    let first_unplanned = deleted.iter().position(is_unplanned)?;
+    let (_, node) = &deleted[first_unplanned];
+    let is_race = planned_nodes.len() > 1
+        && first_unplanned > 0
+        && planned_nodes.iter().any(|other| other != node);
     is_race.then(|| replaced_pods(set, runs))
 }
 
@@ -113,10 +142,6 @@ fn replaced_pods(set: &Value, runs: Runs<'_>) -> Vec<Open> {
 
     open.extend(owners(set).into_iter().chain([id]).map(Open::Counts));
     open
-}
-
-fn id_if(object: &Value, kinds: &[&str]) -> Option<Id> {
-    Some(Id::of(object)).filter(|id| kinds.contains(&id.kind.as_str()))
 }
 
 fn sets_of(deployment: &Id, run: &Trace) -> impl Iterator<Item = Id> {
