@@ -21,6 +21,7 @@ mod kubelets;
 mod metadata;
 mod migration;
 mod negotiation;
+mod node_ports;
 mod panics;
 mod revocation;
 mod service_cidrs;

@@ -290,8 +290,7 @@ fn node_ports(
             || taken.contains(&Claim::NodePort(port))
             || taken.contains(&Claim::ExternalPort(port))
     };
-    let mut free =
-        probe(seed(&ctx.uid), first as u64, last as u64 + 1).filter(|port| !is_used(*port as i64));
+    let mut free = candidates(ranges, &ctx.uid).filter(|port| !is_used(*port as i64));
     let mut fill = |object: &mut Value, field: &str| {
         if object[field].as_i64().unwrap_or(0) == 0 {
             let number = free.next().ok_or_else(|| {
@@ -344,6 +343,20 @@ fn node_ports(
             .or_insert(core_v1::ServicePort::of(port).node_port());
     }
     Ok(())
+}
+
+/// All node ports, in the order in which they are given out. Upstream's static band at the low end
+/// comes last, because people choose their own ports from it.
+fn candidates(ranges: &Ranges, uid: &str) -> impl Iterator<Item = u64> + use<> {
+    let first = u64::from(*ranges.node_ports.start());
+    let end = u64::from(*ranges.node_ports.end()) + 1;
+
+    let band = match end.saturating_sub(first) {
+        0..=16 => 0,
+        size => (size / 32).clamp(16, 128),
+    };
+    let seed = seed(uid);
+    probe(seed, first + band, end).chain(probe(seed, first, first + band))
 }
 
 fn has_health_port(spec: core_v1::ServiceSpec<'_>) -> bool {

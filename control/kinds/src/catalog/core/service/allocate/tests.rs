@@ -52,6 +52,25 @@ fn an_address_and_node_ports_are_chosen() {
 }
 
 #[test]
+fn the_static_band_of_node_ports_is_used_last() {
+    // The sizes of the bands are those of upstream's allocator.
+    for (last, band) in [(30_015, 0), (30_016, 16), (32_767, 86), (40_000, 128)] {
+        let ranges = Ranges {
+            node_ports: 30_000..=last,
+            ..Ranges::default()
+        };
+
+        let mut ports: Vec<u64> = candidates(&ranges, "uid").collect();
+
+        let dynamic = ports.len() - band;
+        ports[..dynamic].sort_unstable();
+        ports[dynamic..].sort_unstable();
+        ports.rotate_left(dynamic);
+        assert!(ports.into_iter().eq(30_000..=u64::from(last)), "{last}");
+    }
+}
+
+#[test]
 fn values_of_other_services_are_rejected() {
     expect![[r#"422 Service "s" is invalid: spec.clusterIPs: Invalid value: ["10.96.0.10"]: failed to allocate IP 10.96.0.10: provided IP is already allocated"#]].assert_eq(&allocated("{type: ClusterIP, clusterIP: 10.96.0.10}", &[OTHER]));
     expect![[r#"422 Service "s" is invalid: spec.clusterIPs: Invalid value: ["10.97.0.10"]: failed to allocate IP 10.97.0.10: the provided IP (10.97.0.10) is not in the valid range. The range of valid IPs is 10.96.0.0/16"#]].assert_eq(&allocated("{type: ClusterIP, clusterIP: 10.97.0.10}", &[OTHER]));
