@@ -215,6 +215,7 @@ impl Arguments {
         config.audit = self.access.open_audit_log()?;
 
         config.run_controllers = self.controllers.includes_all();
+        self.controllers.configure(&mut config.controllers);
         config.controllers.disabled = Disabled::from_iter([Part::Dns, Part::Metrics]);
         config.history_size_max = 0;
         // Upstream's controller manager assigns the ranges of Nodes.

@@ -26,7 +26,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The control plane then runs them itself, with their defaults.
+    /// The control plane then runs them itself.
     pub fn includes_all(&self) -> bool {
         self.controllers == [ALL]
     }
@@ -41,20 +41,26 @@ impl Settings {
         Ok(())
     }
 
+    pub fn configure(&self, config: &mut ControllersConfig) {
+        config.scheduler_profiles = self.scheduler_config.clone().unwrap_or_default();
+        if let Some(backoff) = self.job_backoff {
+            config.job_backoff = backoff;
+        }
+    }
+
     /// Runs the named controllers until `shutdown`.
     pub async fn run(&self, control: &Running, shutdown: &CancellationToken) {
         if self.named().is_empty() {
             return std::future::pending().await;
         }
 
-        let defaults = ControllersConfig::default();
-        let config = ControllersConfig {
+        let mut config = ControllersConfig {
             root_ca_pem: control.pki().ca_pem().to_owned(),
             signer: Some(control.pki().signer()),
-            scheduler_profiles: self.scheduler_config.clone().unwrap_or_default(),
-            job_backoff: self.job_backoff.unwrap_or(defaults.job_backoff),
-            ..defaults
+            ..ControllersConfig::default()
         };
+        self.configure(&mut config);
+
         controllers::run_only(
             self.named().to_vec(),
             control.clients(),
