@@ -36,6 +36,13 @@ pub const WATCH_WINDOW_BYTES_MAX: usize = 16 << 20;
 /// Older changes are dropped. Otherwise every resource that changes at all would fill its window in
 /// the end.
 pub const WATCH_WINDOW_AGE_MAX: Duration = Duration::from_secs(300);
+/// How long after the end of a large list, or after one of its pages, the window stays open for
+/// its watch.
+pub(crate) const WINDOW_HOLD_GRACE: Duration = Duration::from_secs(30);
+/// Size of the objects in a chunk of a streamed list.
+pub(crate) const LIST_CHUNK_SIZE: usize = 32 << 10;
+/// How often a streamed list past its timeout is checked. It ends once the window has moved on.
+pub(crate) const OVERDUE_LIST_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How far before its first list a cache fetches changes for a watch. Older starts get 410 Expired.
 pub(crate) const BACKFILL_REVISIONS_MAX: i64 = 8192;
 /// Changes that are kept at any age, so that watches of a quiet resource resume without a list.

@@ -18,6 +18,7 @@ mod gzip;
 mod history;
 mod join;
 mod large_bodies;
+mod list_body;
 mod listener;
 mod metrics;
 mod monitoring;

@@ -9,6 +9,7 @@
 mod backfill;
 mod entry;
 mod feed;
+mod holds;
 pub(crate) mod index;
 mod parsed;
 mod subscribers;
@@ -30,6 +31,8 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
 pub(crate) use self::entry::{Entry, check_served, complete, encode, metadata_of};
+pub(crate) use self::holds::Hold;
+use self::holds::Holds;
 use self::subscribers::Subscribers;
 pub(crate) use self::watcher::{WatchEvent, Watcher};
 use super::conversion::Converter;
@@ -100,6 +103,8 @@ impl std::fmt::Debug for WatchCache {
 #[derive(Default)]
 struct State {
     items: Items,
+    /// The size of their JSON.
+    items_bytes: usize,
     /// Those that have a [`NODE_NAME`].
     by_node: HashMap<Box<str>, Items>,
     indexes: index::Indexes,
@@ -109,6 +114,7 @@ struct State {
     /// Each with the time of its arrival.
     window: VecDeque<(Instant, Change)>,
     window_bytes: usize,
+    holds: Holds,
     /// Position of `window[0]` in the sequence of all changes.
     first_position: u64,
     /// The window is complete after this revision.
@@ -123,6 +129,10 @@ struct State {
 }
 
 impl State {
+    fn average_size(&self) -> usize {
+        self.items_bytes / self.items.len().max(1)
+    }
+
     fn trim_window(&mut self, now: Instant) {
         while let Some((arrived, oldest)) = self.window.front() {
             let length = self.window.len();
@@ -130,7 +140,8 @@ impl State {
                 || self.window_bytes > limits::WATCH_WINDOW_BYTES_MAX;
             let is_stale = length > limits::WATCH_WINDOW_CHANGES_MIN
                 && now - *arrived > limits::WATCH_WINDOW_AGE_MAX;
-            if !is_full && !is_stale {
+            let may_go = is_full || is_stale;
+            if !may_go || self.holds.keep(oldest.revision, self.window_bytes, now) {
                 break;
             }
 
@@ -472,6 +483,8 @@ impl WatchCache {
                 continue;
             }
 
+            state.items_bytes += entry_size(current.as_ref());
+            state.items_bytes -= entry_size(previous.as_ref());
             state.index(&key, previous.as_ref(), current.as_ref());
             state
                 .indexes
@@ -525,12 +538,14 @@ impl WatchCache {
         for (key, entry) in &items {
             state.index(key, None, Some(entry));
         }
+        state.items_bytes = items.values().map(|entry| entry.json.len()).sum();
         state.items = items;
 
         // The changes between the old list and this one are unknown, so no watch can go on.
         state.first_position += state.window.len() as u64 + backfill::ROOM;
         state.window.clear();
         state.window_bytes = 0;
+        state.holds = Holds::default();
         state.complete_after = revision;
         state.epoch += 1;
 
@@ -549,7 +564,10 @@ impl WatchCache {
 }
 
 fn change_size(change: &Change) -> usize {
-    let size = |entry: &Option<Arc<Entry>>| entry.as_ref().map_or(0, |e| e.json.len());
     // The constant is a rough allowance for the bookkeeping.
-    size(&change.current) + size(&change.previous) + 128
+    entry_size(change.current.as_ref()) + entry_size(change.previous.as_ref()) + 128
+}
+
+fn entry_size(entry: Option<&Arc<Entry>>) -> usize {
+    entry.map_or(0, |entry| entry.json.len())
 }

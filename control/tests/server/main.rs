@@ -18,6 +18,7 @@ mod heartbeats;
 mod history;
 mod kubectl;
 mod kubelets;
+mod large_lists;
 mod metadata;
 mod migration;
 mod negotiation;

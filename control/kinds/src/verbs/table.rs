@@ -68,7 +68,8 @@ pub fn table(
     })
 }
 
-fn row(kind: &Kind, version: &str, object: &Value, include: Include, now: &str) -> Value {
+/// The row of a Table for an object.
+pub fn row(kind: &Kind, version: &str, object: &Value, include: Include, now: &str) -> Value {
     let mut row = Map::new();
     row.insert(
         "cells".into(),

@@ -7,7 +7,7 @@ use kontiki_kinds::verbs::list::{At, Continue, ListOptions, WatchOptions};
 use kontiki_schema::status::ApiError;
 
 use super::Api;
-use crate::apiserver::watch_cache::{Entry, Filter, Watcher};
+use crate::apiserver::watch_cache::{Entry, Filter, Hold, Watcher};
 use crate::limits;
 use crate::storage::StoreFailure;
 
@@ -20,12 +20,16 @@ pub(crate) struct List {
     pub continue_token: Option<String>,
     /// Number of objects after this page; unknown with selectors.
     pub remaining: Option<usize>,
+    /// Only for a large list from the cache.
+    pub hold: Option<Hold>,
 }
 
 /// A new watch and its initial objects.
 pub(crate) struct WatchStart {
     pub watcher: Watcher,
     pub initial: Vec<Arc<Entry>>,
+    /// Only if those are a large list.
+    pub hold: Option<Hold>,
 }
 
 /// What a list does about objects that cannot be decrypted.
@@ -52,7 +56,10 @@ impl Api {
             |revision| self.list_at(kind, namespace, options, start, revision, undecryptable);
 
         match (token, options.at) {
-            (Some(token), _) if token.revision > 0 => return from_store(token.revision).await,
+            (Some(token), _) if token.revision > 0 => {
+                cache.renew_hold(token.revision);
+                return from_store(token.revision).await;
+            }
             (None, At::Exact(revision)) => return from_store(revision).await,
             (Some(_), _) | (None, At::Latest) => {
                 match cache.wait_ready().await {
@@ -81,6 +88,8 @@ impl Api {
 
         let limit = usize::try_from(options.limit).unwrap_or(0);
         let snapshot = cache.snapshot(&filter, start, limit);
+        let rest = snapshot.truncated.as_ref().map_or(0, |(_, rest)| *rest);
+        let hold = cache.hold(snapshot.revision, &snapshot.items, rest);
 
         let (continue_token, remaining) = match snapshot.truncated {
             Some((last, rest)) => {
@@ -98,6 +107,7 @@ impl Api {
             items: snapshot.items,
             continue_token,
             remaining,
+            hold,
         })
     }
 
@@ -131,6 +141,7 @@ impl Api {
             items: Vec::new(),
             continue_token: None,
             remaining: None,
+            hold: None,
         };
 
         let mut page_size = if limit > 0 {
@@ -236,7 +247,12 @@ impl Api {
             None => {
                 let (watcher, initial) =
                     Watcher::from_now(cache.clone(), namespace, labels, fields);
-                Ok(WatchStart { watcher, initial })
+                let hold = cache.hold(watcher.start(), &initial, 0);
+                Ok(WatchStart {
+                    watcher,
+                    initial,
+                    hold,
+                })
             }
             Some(revision) => {
                 // Upstream waits here without an error, so after a restore its clients miss events.
@@ -250,6 +266,7 @@ impl Api {
                 Ok(WatchStart {
                     watcher,
                     initial: Vec::new(),
+                    hold: None,
                 })
             }
         }

@@ -2,9 +2,12 @@
 
 use std::io::Write as _;
 
+use axum::BoxError;
 use axum::body::{Body, HttpBody as _};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use futures::TryStreamExt as _;
+use futures::stream::try_unfold;
 use http::Response;
 use http::header::{
     ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, HeaderMap, HeaderValue, VARY,
@@ -12,6 +15,7 @@ use http::header::{
 use http_body_util::BodyExt as _;
 use kontiki_schema::status::ApiError;
 
+use super::list_body::IsStreamed;
 use super::{body, respond, seats};
 use crate::limits;
 
@@ -25,14 +29,16 @@ pub(super) fn is_accepted(headers: &HeaderMap) -> bool {
         .any(|encoding| encoding.trim() == "gzip")
 }
 
-/// Only compresses bodies that are already in memory. Streams have no size, and proxied responses
-/// bring their own length.
+/// Only compresses streamed lists, and bodies that are already in memory. Other streams have no
+/// size, and proxied responses bring their own length.
 pub(super) async fn compress(response: Response<Body>) -> Response<Body> {
-    let is_large = response
-        .body()
-        .size_hint()
-        .exact()
-        .is_some_and(|size| size >= limits::COMPRESSED_SIZE_MIN);
+    // A list that has been converted to YAML or protobuf is in memory, and has a size.
+    let size = response.body().size_hint().exact();
+    if size.is_none() && response.extensions().get::<IsStreamed>().is_some() {
+        return labelled(response.map(compressed_stream));
+    }
+
+    let is_large = size.is_some_and(|size| size >= limits::COMPRESSED_SIZE_MIN);
     if !is_large
         || [CONTENT_ENCODING, CONTENT_LENGTH]
             .iter()
@@ -41,7 +47,7 @@ pub(super) async fn compress(response: Response<Body>) -> Response<Body> {
         return response;
     }
 
-    let (mut parts, mut original) = response.into_parts();
+    let (parts, mut original) = response.into_parts();
     let plain = match (&mut original).collect().await {
         Ok(collected) => collected.to_bytes(),
         Err(error) => return respond::failure(&ApiError::internal(error)),
@@ -55,9 +61,37 @@ pub(super) async fn compress(response: Response<Body>) -> Response<Body> {
             .expect("writing to memory succeeds")
     });
 
-    let headers = &mut parts.headers;
+    // The original body holds the request's seat.
+    let response = labelled(Response::from_parts(parts, compressed.into()));
+    seats::holding(response, original)
+}
+
+fn compressed_stream(plain: Body) -> Body {
+    let encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    let start = (plain.into_data_stream(), Some(encoder));
+
+    // The plain body stays until the end, because it holds the request's seat.
+    let chunks = try_unfold(start, |(mut plain, encoder)| async move {
+        let Some(mut encoder) = encoder else {
+            return Ok::<_, BoxError>(None);
+        };
+        while let Some(chunk) = plain.try_next().await? {
+            encoder.write_all(&chunk)?;
+            if !encoder.get_ref().is_empty() {
+                let compressed = std::mem::take(encoder.get_mut());
+                return Ok(Some((compressed, (plain, Some(encoder)))));
+            }
+            // A list is always ready, and megabytes of it may compress to nothing yet.
+            tokio::task::yield_now().await;
+        }
+        Ok(Some((encoder.finish()?, (plain, None))))
+    });
+    Body::from_stream(chunks)
+}
+
+fn labelled(mut response: Response<Body>) -> Response<Body> {
+    let headers = response.headers_mut();
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
-    // The original body holds the request's seat.
-    seats::holding(Response::from_parts(parts, compressed.into()), original)
+    response
 }

@@ -9,9 +9,7 @@ use kontiki_kinds::verbs::table;
 use kontiki_schema::status::{ApiError, truncated};
 use serde_json::{Value, json};
 
-use super::body;
 use super::negotiate::Format;
-use crate::apiserver::api::List;
 use crate::clock;
 use crate::limits;
 
@@ -119,79 +117,6 @@ pub(crate) fn object(
         }
         Format::Partial(version) if !foreign => json(code, &table::partial(object, version)),
         Format::Json | Format::Table(..) | Format::Partial(..) => json(code, object),
-    }
-}
-
-/// A list in the requested format.
-pub(crate) fn list(kind: &Kind, list: &List, format: Format) -> Response<Body> {
-    let mut metadata = json!({"resourceVersion": list.revision.to_string()});
-    if let Some(continue_token) = &list.continue_token {
-        metadata["continue"] = continue_token.as_str().into();
-        if let Some(remaining) = list.remaining {
-            metadata["remainingItemCount"] = remaining.into();
-        }
-    }
-
-    let objects = || -> Vec<Value> { list.items.iter().map(|entry| entry.object()).collect() };
-    let size = list.items.iter().map(|entry| entry.json.len()).sum();
-    body::blocking(size, || match format {
-        Format::Json => bytes(StatusCode::OK, JSON, joined(kind, list, &metadata)),
-        Format::Table(version, include) => json(
-            StatusCode::OK,
-            &table::table(kind, version, metadata, &objects(), include, &clock::now()),
-        ),
-        Format::Partial(version) => json(
-            StatusCode::OK,
-            &table::partial_list(metadata, &objects(), version),
-        ),
-    })
-}
-
-/// Concatenates the encoded objects into a JSON list. As upstream, only custom resources repeat
-/// their kind in each item.
-fn joined(kind: &Kind, list: &List, metadata: &Value) -> Bytes {
-    let size: usize = list.items.iter().map(|entry| entry.json.len() + 1).sum();
-    let mut out = Vec::with_capacity(size + 256);
-    let list_kind = match kind.strategy.custom() {
-        Some(custom) => custom.list_kind(),
-        None => &format!("{}List", kind.kind),
-    };
-    let head = format!(
-        "{{\"kind\":\"{list_kind}\",\"apiVersion\":\"{}\",\"metadata\":{metadata},\"items\":[",
-        kind.api_version()
-    );
-    out.extend_from_slice(head.as_bytes());
-
-    // An item that starts like this loses its type without being parsed.
-    let typed_start = format!(
-        "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",",
-        &kind.kind,
-        kind.api_version()
-    );
-    let is_custom = kind.strategy.custom().is_some();
-    for (index, entry) in list.items.iter().enumerate() {
-        if index > 0 {
-            out.push(b',');
-        }
-        if is_custom {
-            out.extend_from_slice(&entry.json);
-        } else if let Some(rest) = entry.json.strip_prefix(typed_start.as_bytes()) {
-            out.push(b'{');
-            out.extend_from_slice(rest);
-        } else {
-            let mut object = entry.object();
-            drop_type(&mut object);
-            out.extend_from_slice(&encoded(&object));
-        }
-    }
-
-    out.extend_from_slice(b"]}\n");
-    out.into()
-}
-
-fn drop_type(object: &mut Value) {
-    if let Value::Object(fields) = object {
-        fields.retain(|name, _| name != "kind" && name != "apiVersion");
     }
 }
 

@@ -20,6 +20,7 @@ use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
+use super::list_body::IsStreamed;
 use crate::apiserver::fairness::{Configuration, Outcome, Rejection, Schema, Seats, Ticket};
 use crate::limits;
 
@@ -194,7 +195,8 @@ pub(crate) fn is_long_running(request: &Attributes<'_>) -> bool {
 
 /// Large responses keep their seat until they are sent, because seats limit memory use.
 pub(crate) fn seated(answer: Response<Body>, seat: Option<Seat>) -> Response<Body> {
-    let is_large = answer.body().size_hint().lower() > limits::LARGE_BODY_SIZE as u64;
+    let is_large = answer.body().size_hint().lower() > limits::LARGE_BODY_SIZE as u64
+        || answer.extensions().get::<IsStreamed>().is_some();
     match seat {
         Some(seat) if is_large => holding(answer, seat),
         _ => answer,

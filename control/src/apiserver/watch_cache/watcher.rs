@@ -113,6 +113,11 @@ impl Watcher {
         }
     }
 
+    /// The revision after which its changes begin.
+    pub(crate) fn start(&self) -> i64 {
+        self.start
+    }
+
     /// The revision up to which all changes have been delivered, as used in bookmarks.
     pub(crate) fn revision(&self) -> i64 {
         let state = self.cache.state.read();

@@ -17,7 +17,7 @@ use super::Backends;
 use crate::apiserver::api::{List, core_kind};
 use crate::apiserver::http::resources::objects::response_format;
 use crate::apiserver::http::route::ResourcePath;
-use crate::apiserver::http::{Call, HandlerResult, respond};
+use crate::apiserver::http::{Call, HandlerResult, list_body, respond};
 use crate::apiserver::watch_cache::{Entry, Filter};
 use crate::limits;
 
@@ -62,8 +62,9 @@ impl Backends {
                 items,
                 continue_token: None,
                 remaining: None,
+                hold: None,
             };
-            return Ok(respond::list(kind, &list, format));
+            return Ok(list_body::response(kind, list, format));
         };
 
         let object = found

@@ -18,7 +18,7 @@ use kontiki_schema::status::ApiError;
 use super::Monitoring;
 use crate::apiserver::api::List;
 use crate::apiserver::http::resources::objects::response_format;
-use crate::apiserver::http::{Call, HandlerResult, respond};
+use crate::apiserver::http::{Call, HandlerResult, list_body, respond};
 use crate::apiserver::watch_cache::{Entry, Filter};
 use crate::{clock, limits};
 
@@ -145,7 +145,7 @@ impl Monitoring {
     pub(crate) async fn component_statuses(
         &self,
         call: &Call,
-        kind: &Kind,
+        kind: &Arc<Kind>,
         name: Option<&str>,
     ) -> HandlerResult {
         let format = response_format(call)?;
@@ -180,8 +180,9 @@ impl Monitoring {
                     items,
                     continue_token: None,
                     remaining: None,
+                    hold: None,
                 };
-                Ok(respond::list(kind, &list, format))
+                Ok(list_body::response(kind, list, format))
             }
         }
     }

@@ -21,7 +21,7 @@ use super::Resources;
 use crate::apiserver::api::{ObjectKey, Removed, WriteOptions};
 use crate::apiserver::http::body::FieldValidation;
 use crate::apiserver::http::route::{self, ResourcePath};
-use crate::apiserver::http::{Call, HandlerResult, body, dispatch, negotiate, respond};
+use crate::apiserver::http::{Call, HandlerResult, body, dispatch, list_body, negotiate, respond};
 use crate::{clock, limits};
 
 /// Derives the object to write from the current one, if there is any.
@@ -124,7 +124,7 @@ impl Resources {
                     call.warnings
                         .extend(self.api.unreadable_warning(kind, namespace));
                 }
-                Ok(respond::list(kind, &list, format))
+                Ok(list_body::response(kind, list, format))
             }
             "watch" => self.watch(&call, kind, namespace, None).await,
             // Across namespaces, objects can only be read.
@@ -195,7 +195,7 @@ impl Resources {
         }
 
         list.continue_token = None;
-        Ok(respond::list(kind, &list, response_format(&call)?))
+        Ok(list_body::response(kind, list, response_format(&call)?))
     }
 
     async fn item(&self, call: Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {

@@ -23,7 +23,7 @@ use crate::apiserver::http::negotiate::{self, Format};
 use crate::apiserver::http::protobuf::IsWatch;
 use crate::apiserver::http::websocket::Handshake;
 use crate::apiserver::http::{Call, HandlerResult, respond};
-use crate::apiserver::watch_cache::{Entry, WatchEvent, Watcher, metadata_of};
+use crate::apiserver::watch_cache::{Entry, Hold, WatchEvent, Watcher, metadata_of};
 use crate::{clock, limits};
 
 /// What surrounds the object of an event, at most.
@@ -35,6 +35,8 @@ struct WatchResponse {
     format: Format,
     watcher: Watcher,
     initial: std::vec::IntoIter<Arc<Entry>>,
+    /// Until the initial objects have been sent.
+    hold: Option<Hold>,
     /// Whether to mark the end of the initial objects with a bookmark.
     initial_end: bool,
     bookmarks: Option<Interval>,
@@ -117,6 +119,7 @@ impl Resources {
             format,
             watcher: start.watcher,
             initial: initial.into_iter(),
+            hold: start.hold,
             initial_end: options.mark_initial_end,
             bookmarks,
             last_bookmark: 0,
@@ -183,6 +186,8 @@ impl WatchResponse {
                 return Some(out.freeze());
             }
         }
+        self.hold = None;
+
         if std::mem::take(&mut self.initial_end) {
             self.bookmark(&mut out, true);
         }

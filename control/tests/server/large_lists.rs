@@ -1,0 +1,118 @@
+//! Lists that are larger than the window of changes from which watches start.
+
+use std::io::Read as _;
+
+use flate2::read::GzDecoder;
+use http::Request;
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING};
+use http_body_util::BodyExt as _;
+use kontiki_control::limits::WATCH_WINDOW_BYTES_MAX;
+use kube::Client;
+use kube::client::Body;
+use serde_json::{Value, json};
+
+use crate::support::world::{World, call, create, exchange};
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const MAP_SIZE: usize = 1_000_000;
+/// A change counts twice, with the object before and after it.
+const CHANGES: usize = WATCH_WINDOW_BYTES_MAX / (2 * MAP_SIZE) + 1;
+const COUNT: usize = 2 * CHANGES + 1;
+
+async fn fill(admin: &Client) {
+    for number in 0..COUNT {
+        let metadata = json!({"name": format!("m{number:02}")});
+        let map = json!({"metadata": metadata, "data": {"text": "x".repeat(MAP_SIZE)}});
+        create(admin, MAPS, map).await;
+    }
+}
+
+/// Makes more changes than the window has room for.
+async fn overflow_window(admin: &Client, round: &str) {
+    for number in 0..CHANGES {
+        let patch = json!({"metadata": {"labels": {"round": round}}});
+        let path = format!("{MAPS}/m{number:02}");
+        assert_eq!(call(admin, "PATCH", &path, patch).await.0, 200);
+    }
+
+    // A consistent read waits until the cache has them.
+    let path = format!("{MAPS}?labelSelector=nothing");
+    assert_eq!(call(admin, "GET", &path, Value::Null).await.0, 200);
+}
+
+async fn open(admin: &Client, query: &str) -> Body {
+    let request = Request::get(format!("{MAPS}?{query}")).body(Body::empty());
+    admin.send(request.unwrap()).await.unwrap().into_body()
+}
+
+/// The type of the watch's first event that is no `ADDED`.
+async fn first_change(mut watch: Body) -> String {
+    let mut unread = Vec::new();
+    loop {
+        let data = watch.frame().await.unwrap().unwrap().into_data().unwrap();
+        for part in data.split_inclusive(|byte| *byte == b'\n') {
+            unread.extend_from_slice(part);
+            if !part.ends_with(b"\n") {
+                continue;
+            }
+
+            let event: Value = serde_json::from_slice(&std::mem::take(&mut unread)).unwrap();
+            if event["type"] != "ADDED" {
+                return event["type"].as_str().unwrap().to_owned();
+            }
+        }
+    }
+}
+
+async fn watch_after(admin: &Client, list: Body) -> String {
+    let list: Value = serde_json::from_slice(&list.collect_bytes().await.unwrap()).unwrap();
+    let version = list["metadata"]["resourceVersion"].as_str().unwrap();
+    first_change(open(admin, &format!("watch=1&resourceVersion={version}")).await).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_can_follow_a_large_list_that_many_changes_have_overtaken() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    fill(admin).await;
+
+    let small = open(admin, "fieldSelector=metadata.name=m00").await;
+    overflow_window(admin, "small").await;
+    assert_eq!(watch_after(admin, small).await, "ERROR");
+
+    for (round, query) in [("whole", ""), ("paged", "limit=1")] {
+        let list = open(admin, query).await;
+        overflow_window(admin, round).await;
+        assert_eq!(watch_after(admin, list).await, "MODIFIED", "{round}");
+    }
+
+    let initial_events = open(admin, "watch=1").await;
+    overflow_window(admin, "events").await;
+    assert_eq!(first_change(initial_events).await, "MODIFIED");
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_list_is_streamed_also_with_gzip() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    fill(admin).await;
+    let get = async |header, value| {
+        let request = Request::get(MAPS).header(header, value);
+        exchange(admin, request, &Value::Null).await
+    };
+
+    let plain = get(ACCEPT, "application/json").await;
+    assert_eq!(plain.headers().get("content-length"), None);
+    let list: Value = serde_json::from_slice(plain.body()).unwrap();
+    assert_eq!(list["items"].as_array().unwrap().len(), COUNT);
+
+    let compressed = get(ACCEPT_ENCODING, "gzip").await;
+    assert_eq!(compressed.headers()[CONTENT_ENCODING], "gzip");
+    let mut text = Vec::new();
+    let mut decoder = GzDecoder::new(compressed.body().as_slice());
+    decoder.read_to_end(&mut text).unwrap();
+    let again: Value = serde_json::from_slice(&text).unwrap();
+    assert!(again["items"] == list["items"]);
+    world.stop().await;
+}
