@@ -207,10 +207,16 @@ impl Router {
 
         for (index, mut update) in updates.into_iter().enumerate() {
             let Some(about) = update.about else { continue };
-            let lost = self.table.lost_by(&update.name);
-            update.problems.extend(lost.map(|frontend| {
-                Problem::conflict(format!("{frontend} belongs to another Service"))
-            }));
+            if let Some((frontend, holder)) = self.table.lost_by(&update.name) {
+                // The API server allocates node ports, so this is a bug there or in the watch. The
+                // Event must not name the Service of another tenant.
+                if index < services && frontend.address.is_unspecified() {
+                    let service = &update.name;
+                    tracing::error!(%frontend, %service, %holder, "two Services have one node port");
+                }
+                let message = format!("{frontend} belongs to another Service");
+                update.problems.push(Problem::conflict(message));
+            }
 
             if index < services {
                 self.problems.set(&about, update.problems);

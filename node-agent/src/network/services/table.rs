@@ -135,13 +135,12 @@ impl Table {
         elements
     }
 
-    /// A frontend that the Service claims, but another one has won.
-    pub(crate) fn lost_by(&self, name: &ServiceName) -> Option<Frontend> {
-        let is_lost = |frontend: &&Frontend| {
-            self.winner(frontend)
-                .is_some_and(|(winner, _)| winner != name)
-        };
-        self.services.get(name)?.keys().find(is_lost).copied()
+    /// A frontend that the Service claims, and the other one that has won it.
+    pub(crate) fn lost_by(&self, name: &ServiceName) -> Option<(Frontend, &ServiceName)> {
+        self.services.get(name)?.keys().find_map(|frontend| {
+            let (winner, _) = self.winner(frontend)?;
+            (winner != name).then_some((*frontend, winner))
+        })
     }
 
     /// The claim with the best [`Owner`], and of those the oldest.

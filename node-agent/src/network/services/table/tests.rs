@@ -108,7 +108,7 @@ fn a_cluster_ip_beats_an_external_ip_and_an_old_service_a_young_one() {
         table.update([(name("a"), claim(a.0, a.1)), (name("b"), claim(b.0, b.1))]);
         assert_eq!(
             ["a", "b"].map(|each| table.lost_by(&name(each))),
-            [Some(frontend(80)), None]
+            [Some((frontend(80), &name("b"))), None]
         );
     }
 }
