@@ -168,6 +168,11 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>, is_ordered: bool) -> (Vec<Vec
         }
         let mut batches = vec![claims::missing(view, ordinal)];
         if let Some(pod) = identity::pod(view, ordinal) {
+            // As upstream, the claims get their owners now: nobody may see the pod while it is
+            // pending, and it may never be ready. They are left to a namesake that is not ours.
+            if !pods::is_taken(view.cluster, pod.namespace(), pod.name()) {
+                batches[0].extend(claims::retain(view, &pod, ordinal, true));
+            }
             batches.extend(create(view, &pod));
         }
         return (batches, false);

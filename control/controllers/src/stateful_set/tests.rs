@@ -229,6 +229,31 @@ fn the_set_becomes_the_controller_of_a_claim_that_it_merely_owned() {
 }
 
 #[test]
+fn an_existing_claim_gets_its_owner_with_a_new_pod_but_not_from_a_namesake() {
+    let spec = json!({
+        "replicas": 0,
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+        "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"},
+    });
+    let named = |kind, name| json!({"kind": kind, "metadata": {"name": name, "namespace": "a"}, "spec": {"containers": []}});
+
+    for (other_pod, expected) in [("other", true), ("db-0", false)] {
+        let claim = named("PersistentVolumeClaim", "data-db-0");
+        let mut simulation = Simulation::new([set(&spec), claim, named("Pod", other_pod)]);
+        settle(&mut simulation);
+        simulation.edit(&KIND, &key(), &json!({"spec": {"replicas": 1}}));
+
+        let Simulation { cluster, now, .. } = &simulation;
+        let plan = StatefulSets.reconcile(cluster, &key(), &Attempt::default(), *now);
+
+        let patches_claim = plan.actions().any(
+            |action| matches!(action, Action::Patch { target, .. } if target.key.name == "data-db-0"),
+        );
+        assert_eq!(patches_claim, expected, "{other_pod}");
+    }
+}
+
+#[test]
 fn a_template_that_returns_gets_its_old_revision() {
     let mut simulation = Simulation::new([set(&json!({"replicas": 1, "revisionHistoryLimit": 1}))]);
     let mut revisions = Vec::new();
