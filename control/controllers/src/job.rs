@@ -364,7 +364,7 @@ fn set_counts(view: &View<'_>, status: &mut JobStatus) {
 fn clean_up(view: &View<'_>) -> Plan {
     let mut plan = Plan::nothing();
     plan.then(tracking::release_all(view));
-    plan.batches.extend(workers::stop(view).batches);
+    plan.then(workers::remove_stragglers(view));
     plan
 }
 

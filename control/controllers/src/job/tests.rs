@@ -637,6 +637,26 @@ fn a_suspended_job_without_completions_is_complete() {
 }
 
 #[test]
+fn a_finished_job_deletes_a_pod_only_in_the_version_that_it_owns() {
+    let mut done = job(json!({}));
+    done["status"]["conditions"] = json!([{"type": "Complete", "status": "True"}]);
+    let mut late = pod("late", "Running");
+    late["metadata"]["resourceVersion"] = "7".into();
+
+    assert_eq!(
+        summary(&planned([done.clone(), late.clone()])),
+        ["free late"]
+    );
+
+    let plan = planned([done, counted(late)]);
+    let actions: Vec<_> = plan.actions().collect();
+    assert!(
+        matches!(actions[..], [Action::Delete { resource_version: Some(version), .. }] if version == "7"),
+        "{actions:?}"
+    );
+}
+
+#[test]
 fn a_deleted_job_releases_the_pods_that_keep_running() {
     let mut deleted = job(json!({}));
     deleted["metadata"]["deletionTimestamp"] = stamp(0).into();

@@ -22,7 +22,7 @@ use crate::plan::{Plan, Step};
 use crate::pods;
 use crate::pods::names::{self, Suffixes};
 
-/// Stops the remaining pods of a finished Job, which count as failed.
+/// Stops the remaining pods of a failing Job, which count as failed.
 pub(super) fn stop(view: &View<'_>) -> Plan {
     let mut plan = Plan::nothing();
     plan.then(
@@ -30,6 +30,26 @@ pub(super) fn stop(view: &View<'_>) -> Plan {
             .map(|pod| pods::delete(pod, outcome_events(view.job))),
     );
     plan
+}
+
+/// Deletes the pods that a finished Job still has, once they are released.
+///
+/// Another leader may have finished the Job because they were orphaned, which a stale cache does
+/// not show. So each deletion is conditional on the pod's version.
+pub(super) fn remove_stragglers(view: &View<'_>) -> Vec<Step> {
+    let released = view.active().filter(|pod| !pod.has_finalizer(FINALIZER));
+    released
+        .map(|pod| {
+            let mut step = pods::delete(pod, outcome_events(view.job));
+            if let Action::Delete {
+                resource_version, ..
+            } = &mut step.action
+            {
+                resource_version.clone_from(&pod.metadata.resource_version);
+            }
+            step
+        })
+        .collect()
 }
 
 /// Stops all pods without counting them.
