@@ -217,10 +217,8 @@ impl<K: Object> ObjectCache<K> {
     /// Whether the response to a write would change the cache. The watch is often faster.
     pub fn is_news(&self, written: &ObjectMeta) -> bool {
         let uid = written.uid();
-        let known = self
-            .objects
-            .get(&written.key())
-            .filter(|old| old.uid() == uid);
+        // Of any uid: a late response must not replace the successor of its object.
+        let known = self.objects.get(&written.key());
 
         !self.removed_locally.contains(uid)
             && !self.deleted.contains(uid)

@@ -95,6 +95,16 @@ fn a_late_response_does_not_restore_a_deleted_object() {
 }
 
 #[test]
+fn a_late_response_does_not_replace_a_successor() {
+    let mut cache = cache();
+    cache.feed(WatchEvent::Apply(pod("a", "1", 1)));
+    cache.record_write(pod("a", "2", 4), at(0));
+
+    assert!(cache.record_write(pod("a", "1", 2), at(0)).is_empty());
+    assert_eq!(names(&cache), ["2@4"]);
+}
+
+#[test]
 fn an_unconfirmed_write_survives_a_list_until_its_deadline() {
     let mut cache = cache();
     cache.record_write(pod("a", "1", 5), at(0));
