@@ -101,7 +101,18 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
     let goal = goal(deployment);
     let mut plan = Plan::nothing();
     if !deployment.is_terminating() {
-        plan.then(roll(cluster, deployment, &sets, &goal));
+        let steps = roll(cluster, deployment, &sets, &goal);
+        // In a foreground deletion, the cache may show that the ReplicaSet is gone before it shows
+        // that the Deployment terminates. A new one would outlive the deletion of the dependents.
+        if steps
+            .iter()
+            .any(|step| matches!(step.action, Action::Create { .. }))
+        {
+            let target = object::target(&KIND, deployment);
+            let uid = deployment.uid().to_owned();
+            plan.then([Action::RequireLive { target, uid }.into()]);
+        }
+        plan.then(steps);
         plan.then(prune_history(deployment, &sets, &goal));
     }
 

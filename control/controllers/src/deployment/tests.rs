@@ -259,7 +259,20 @@ fn a_rejected_replica_set_is_reported_before_the_next_attempt() {
     assert!(patch.to_string().contains("ReplicaSetCreateError"));
 
     apply(&mut cluster, &report, 2);
-    assert!(matches!(first_action(&cluster), Action::Create { .. }));
+    assert!(matches!(first_action(&cluster), Action::RequireLive { .. }));
+}
+
+#[test]
+fn the_api_confirms_a_deployment_before_it_gets_a_replica_set() {
+    let cluster = Cluster::default().with([deployment(1, "one")]);
+
+    let plan = Deployments.reconcile(&cluster, &Key::new("a", "web"), &Attempt::default(), now());
+
+    assert!(matches!(
+        plan.batches[0][0].action,
+        Action::RequireLive { .. }
+    ));
+    assert!(matches!(plan.batches[1][0].action, Action::Create { .. }));
 }
 
 #[test]
