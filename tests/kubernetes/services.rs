@@ -19,6 +19,7 @@ fn pods_reach_services_by_name() {
     metrics_by_address(&kubectl);
     without_endpoints(&kubectl);
     from_the_node(&kubectl);
+    at_the_port_of_a_deleted_service(&kubectl);
     with_manual_endpoints(&kubectl);
     in_the_same_zone(&kubectl);
     behind_a_policy(&kubectl);
@@ -157,6 +158,38 @@ fn from_the_node(kubectl: &Kubectl) {
         );
         assert_eq!(crate::support::text(&output.stdout), "hello\n", "{url}");
     }
+}
+
+/// The status of the first Service has a condition without a time, as Go clients write it.
+fn at_the_port_of_a_deleted_service(kubectl: &Kubectl) {
+    let create = |name: &str, app: &str| {
+        let port = json!({"port": 80, "targetPort": 8080, "nodePort": 30_080});
+        let spec = json!({"type": "NodePort", "selector": {"app": app}, "ports": [port]});
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec});
+        kubectl.file("create", &service.to_string());
+    };
+    let condition = json!({"type": "Seen", "status": "True", "reason": "Test", "message": ""});
+    let status = json!({"status": {"conditions": [condition]}}).to_string();
+
+    create("first", "nobody");
+    kubectl.run(&[
+        "patch",
+        "service/first",
+        "--subresource=status",
+        "-p",
+        &status,
+    ]);
+    kubectl.run(&["delete", "service/first"]);
+    create("second", "web");
+
+    wait_for("the node port to answer", TIMEOUT, || {
+        let mut wget = std::process::Command::new("/bin/busybox");
+        let output = wget
+            .args(["wget", "-q", "-O", "-", "http://127.0.0.1:30080"])
+            .output();
+        (output.unwrap().stdout == b"hello\n").then_some(())
+    });
+    kubectl.run(&["delete", "service/second"]);
 }
 
 fn with_manual_endpoints(kubectl: &Kubectl) {

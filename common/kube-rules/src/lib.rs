@@ -18,6 +18,7 @@ pub mod kubelet;
 pub mod load_balancer;
 pub mod network;
 pub mod node_labels;
+pub mod objects;
 pub mod parts;
 pub mod resources;
 pub mod shares;

@@ -22,7 +22,7 @@ macro_rules! codecs {
         $(impl $crate::codec::Codec for $type {
             #[inline(never)]
             fn from_json(text: &str) -> serde_json::Result<Self> {
-                serde_json::from_str(text)
+                kontiki_rules::objects::parse(text)
             }
 
             #[inline(never)]

@@ -47,9 +47,14 @@ impl Untyped {
         self.read_with(K::from_json)
     }
 
+    /// For a deletion, which must not get lost: if the fields cannot be read, only the metadata is.
+    pub fn decode_deleted<K: kube::Resource + Codec>(self) -> serde_json::Result<K> {
+        self.read_with(|text| K::from_json(text).or_else(|_| K::from_json("{}")))
+    }
+
     /// For a kind without a [`Codec`]: it compiles a parser in the caller's crate.
     pub fn read<K: kube::Resource + DeserializeOwned>(self) -> serde_json::Result<K> {
-        self.read_with(|text| serde_json::from_str(text))
+        self.read_with(kontiki_rules::objects::parse)
     }
 
     fn read_with<K: kube::Resource>(
@@ -196,5 +201,15 @@ mod tests {
         expected.metadata.managed_fields = None;
         assert_eq!(object.clone().decode::<Pod>().unwrap(), expected);
         assert_eq!(object.read::<Pod>().unwrap(), expected);
+    }
+
+    #[test]
+    fn a_deleted_object_with_malformed_fields_keeps_its_metadata() {
+        let text = json!({"metadata": {"uid": "u"}, "spec": {"containers": 1}}).to_string();
+        let object: Untyped = serde_json::from_str(&text).unwrap();
+
+        assert!(object.clone().decode::<Pod>().is_err());
+        let pod: Pod = object.decode_deleted().unwrap();
+        assert_eq!(pod.metadata.uid.as_deref(), Some("u"));
     }
 }

@@ -9,6 +9,7 @@ use std::future::ready;
 use futures::stream::{BoxStream, StreamExt as _};
 use k8s_openapi::api::core::v1::Node;
 use kontiki_rules::backoff::Backoff;
+use kontiki_rules::objects;
 use kube::core::{ApiResource, DynamicResourceScope, ObjectMeta};
 use kube::runtime::WatchStreamExt as _;
 use kube::runtime::watcher::{Config, Error, Event, watcher};
@@ -16,6 +17,7 @@ use kube::{Api, Client, Resource};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 use crate::client::api_backoff::ApiBackoff;
 use crate::client::resumption::for_watcher;
@@ -130,7 +132,7 @@ fn parse<K: Kind>(event: Event<Unparsed>) -> Result<Event<K>, Error> {
         }
         Event::InitDone => Event::InitDone,
         Event::Apply(object) => Event::Apply(object.parse().map_err(Error::WatchFailed)?),
-        Event::Delete(object) => Event::Delete(object.parse().map_err(Error::WatchFailed)?),
+        Event::Delete(object) => Event::Delete(object.parse_deleted().map_err(Error::WatchFailed)?),
     })
 }
 
@@ -145,7 +147,18 @@ struct Unparsed {
 
 impl Unparsed {
     fn parse<K: Kind>(&self) -> kube::Result<K> {
-        serde_json::from_str(self.json.get()).map_err(kube::Error::SerdeError)
+        objects::parse(self.json.get()).map_err(kube::Error::SerdeError)
+    }
+
+    /// If a deletion got lost, the node would keep an earlier version of the object for ever. So
+    /// the metadata suffices.
+    fn parse_deleted<K: Kind>(&self) -> kube::Result<K> {
+        self.parse().or_else(|_| {
+            let object: Value =
+                serde_json::from_str(self.json.get()).map_err(kube::Error::SerdeError)?;
+            let head = json!({"metadata": object["metadata"]}).to_string();
+            objects::parse(&head).map_err(kube::Error::SerdeError)
+        })
     }
 }
 
@@ -212,7 +225,6 @@ mod tests {
     use k8s_openapi::api::core::v1::Pod;
     use kube::ResourceExt as _;
     use kube::client::Body;
-    use serde_json::{Value, json};
 
     use super::*;
 
@@ -264,6 +276,20 @@ mod tests {
             seen(answer, 6).await,
             ["list", "+a", "listed", "+b", "error", "-a"]
         );
+    }
+
+    #[tokio::test]
+    async fn the_deletion_of_a_malformed_object_arrives() {
+        let answer = |query: &str| {
+            let mut last = malformed("6");
+            last["metadata"]["name"] = "a".into();
+            match query.contains("resourceVersion=") {
+                false => list(&[pod("a", "4")]),
+                true => json!({"type": "DELETED", "object": last}),
+            }
+        };
+
+        assert_eq!(seen(answer, 4).await, ["list", "+a", "listed", "-a"]);
     }
 
     #[tokio::test]

@@ -163,7 +163,10 @@ type Read = fn(Event<Untyped>) -> serde_json::Result<Watched>;
 fn read<K: kube::Resource + Codec + Clone + 'static>(
     event: Event<Untyped>,
 ) -> serde_json::Result<WatchEvent<K>> {
-    map(event, |object| object.decode().map(compact))
+    match event {
+        Event::Delete(object) => Ok(WatchEvent::Delete(compact(object.decode_deleted()?))),
+        event => map(event, |object| object.decode().map(compact)),
+    }
 }
 
 fn map<T, K>(
