@@ -38,7 +38,7 @@ fn an_address_and_node_ports_are_chosen() {
         type: NodePort
         ports:
         - port: 80
-          nodePort: 31681
+          nodePort: 30407
         - port: 81
           nodePort: 31000
         clusterIPs:
@@ -245,7 +245,7 @@ fn the_protocols_of_a_port_share_its_node_port_if_they_can() {
     };
     assert_eq!(
         node_ports("{port: 53, protocol: TCP}, {port: 53, protocol: UDP}"),
-        [31681, 31681]
+        [30407, 30407]
     );
     let dns = "{port: 53, protocol: TCP}, {port: 53, protocol: UDP, nodePort: 30053}";
     assert_eq!(node_ports(dns), [30053, 30053]);
@@ -253,7 +253,7 @@ fn the_protocols_of_a_port_share_its_node_port_if_they_can() {
         node_ports(&format!(
             "{dns}, {{port: 80, protocol: TCP, nodePort: 30053}}"
         )),
-        [31681, 30053, 30053]
+        [30407, 30053, 30053]
     );
 }
 
