@@ -7,7 +7,6 @@
 //! protocol ([`indexes`]). [`verdict`] decides when a Job is over, [`workers`] which pods it runs.
 //! [`failure_policy`] and [`retries`] decide what a failed pod costs.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
@@ -33,7 +32,6 @@ use crate::cluster::jobs::{FINALIZER, KIND, NO_JOB, condition, finished, spec};
 mod failure_policy;
 mod indexes;
 pub(super) mod ownership;
-mod reserved;
 mod retired;
 mod retries;
 mod tracking;
@@ -247,25 +245,14 @@ impl Jobs {
         set_counts(&view, &mut status);
         verdict::finish(&view, &mut status, &mut events);
 
-        let backoffs = workers::index_backoffs(&view, &self.backoff);
-        let annotations = [
-            (retired::ANNOTATION, retired::update(&view, &work)),
-            (
-                reserved::ANNOTATION,
-                reserved::update(&view, &tally, &backoffs, &work),
-            ),
-        ];
-        let annotations: BTreeMap<&str, String> = annotations
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, value?)))
-            .collect();
+        let retired = retired::update(&view, &work);
 
         // The status comes first: a pod loses its finalizer only once it is recorded there.
         // Before pods are created or deleted, even an unchanged one is written, as a precondition:
         // a stale status lacks the pods that another leader has counted since.
-        if status != old || !annotations.is_empty() || !work.batches.is_empty() {
+        if status != old || retired.is_some() || !work.batches.is_empty() {
             plan.then(tracking::confirm(&view, &old, &status));
-            plan.then([status_write(job, &status, &annotations)]);
+            plan.then([status_write(job, &status, retired)]);
         }
         plan.then(events);
         plan.then(tracking::release(&view, &status, &tally));
@@ -368,7 +355,7 @@ fn clean_up(view: &View<'_>) -> Plan {
     plan
 }
 
-fn status_write(job: &Job, status: &JobStatus, annotations: &BTreeMap<&str, String>) -> Step {
+fn status_write(job: &Job, status: &JobStatus, retired: Option<String>) -> Step {
     let JobStatus {
         active,
         completed_indexes,
@@ -402,8 +389,8 @@ fn status_write(job: &Job, status: &JobStatus, annotations: &BTreeMap<&str, Stri
         "uncountedTerminatedPods": uncounted,
     }});
 
-    if !annotations.is_empty() {
-        patch["metadata"] = json!({"annotations": annotations});
+    if let Some(names) = retired {
+        patch["metadata"] = json!({"annotations": {retired::ANNOTATION: names}});
     }
     object::patch(&KIND, job, Some("status"), patch).into()
 }

@@ -62,8 +62,6 @@ pub(crate) const PODS_PER_SYNC_MAX: usize = 500;
 
 /// Names of lost pods that a Job remembers. A replacement may get an older one.
 pub(crate) const RETIRED_POD_NAMES_MAX: usize = 200;
-/// Running indexes that a Job records. With more, a change of leader may exceed its parallelism.
-pub(crate) const RESERVED_INDEXES_MAX: usize = 10_000;
 /// Total size, as JSON, of the templates of the pods that one reconcile creates. It creates at
 /// least one.
 pub(crate) const TEMPLATES_PER_SYNC_SIZE_MAX: usize = 4 << 20;

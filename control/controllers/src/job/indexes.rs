@@ -59,10 +59,6 @@ impl Indexes {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = i64> {
-        self.0.iter().flat_map(|(first, last)| *first..=*last)
-    }
-
     pub(super) fn union(&self, other: &Self) -> Self {
         let mut both = self.clone();
         for (first, last) in &other.0 {

@@ -16,7 +16,7 @@ use kontiki_rules::backoff::Backoff;
 use super::indexes::{self, ANNOTATION, Indexes};
 use super::retries::{self, Failures};
 use super::tracking::Tally;
-use super::{View, outcome_events, reserved, retired};
+use super::{View, outcome_events, retired};
 use crate::cluster::jobs::{FINALIZER, KIND};
 use crate::plan::{Plan, Step};
 use crate::pods;
@@ -298,21 +298,8 @@ fn fresh_names(view: &View<'_>, prefix: &str, count: usize, checks: &mut Vec<Ste
     suffixes.fresh(seen, count, is_taken)
 }
 
-/// When each index that is backing off may start again.
-pub(super) fn index_backoffs(view: &View<'_>, backoff: &Backoff) -> BTreeMap<i64, Timestamp> {
-    let due = |pod: &Pod| {
-        finished_at(pod, view.now) + delay_after(backoff, Failures::up_to(view, pod).total())
-    };
-    retries::latest(view)
-        .into_iter()
-        .filter(|(_, pod)| !pods::is_active(pod))
-        .map(|(index, pod)| (index, due(pod)))
-        .filter(|(_, at)| *at > view.now)
-        .collect()
-}
-
-/// Creates pods for the reserved indexes, and then for the lowest open ones. Those that are backing
-/// off set the plan's wake-up instead.
+/// Creates pods for the lowest open indexes. One that is backing off keeps its place and sets the
+/// plan's wake-up, so that the choice does not depend on the time, and two leaders make the same.
 fn create_indexed(
     view: &View<'_>,
     tally: &Tally,
@@ -331,17 +318,20 @@ fn create_indexed(
     }
 
     let latest = retries::latest(view);
-    let backoffs = index_backoffs(view, backoff);
     let create = |index: i64| {
-        if let Some(at) = backoffs.get(&index) {
-            plan.wake(*at);
+        let previous = latest.get(&index);
+        let failures = previous
+            .map(|pod| Failures::up_to(view, pod))
+            .unwrap_or_default();
+
+        let retry_at = previous
+            .filter(|pod| !pods::is_active(pod))
+            .map(|pod| finished_at(pod, view.now) + delay_after(backoff, failures.total()));
+        if let Some(at) = retry_at.filter(|at| *at > view.now) {
+            plan.wake(at);
             return None;
         }
 
-        let failures = latest
-            .get(&index)
-            .map(|pod| Failures::up_to(view, pod))
-            .unwrap_or_default();
         let mut pod = new_indexed_pod(view, index, checks);
         if view.spec.backoff_limit_per_index.is_some() {
             failures.annotate(&mut pod);
@@ -349,14 +339,8 @@ fn create_indexed(
         Some(pods::create(&pod, outcome_events(view.job)))
     };
 
-    let reserved = reserved::listed(view);
-    reserved
-        .iter()
-        .filter(|index| !taken.contains(*index))
-        .chain(taken.union(&reserved).missing(view.completions()))
-        .filter_map(create)
-        .take(count)
-        .collect()
+    let open = taken.missing(view.completions());
+    open.take(count).filter_map(create).collect()
 }
 
 fn new_indexed_pod(view: &View<'_>, index: i64, checks: &mut Vec<Step>) -> Pod {

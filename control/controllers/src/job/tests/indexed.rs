@@ -141,9 +141,10 @@ fn policies_decide_how_an_indexed_job_ends() {
 }
 
 #[test]
-fn one_index_backs_off_while_the_others_start() {
-    let job =
-        job(json!({"completionMode": "Indexed", "completions": 2, "backoffLimitPerIndex": 1}));
+fn an_index_that_backs_off_keeps_its_place_while_the_others_start() {
+    let job = job(json!({
+        "completionMode": "Indexed", "completions": 3, "parallelism": 2, "backoffLimitPerIndex": 1,
+    }));
     let mut failed = pod("p", "Failed");
     failed["metadata"]["annotations"] = json!({indexes::ANNOTATION: "0"});
     let plan = planned([job, failed]);
@@ -213,17 +214,4 @@ fn pods_that_a_failed_job_stops_fail_no_index() {
 
     let plan = planned([failed.clone(), stopped]);
     assert_eq!(written(failed, &plan)["status"]["failedIndexes"], "");
-}
-
-#[test]
-fn a_later_leader_starts_the_index_that_an_earlier_one_has_chosen() {
-    let job =
-        job(json!({"completionMode": "Indexed", "completions": 2, "backoffLimitPerIndex": 1}));
-    let failed = with_index(pod("p", "Failed"), "0");
-    let first = planned([job.clone(), failed.clone()]);
-    assert_eq!(summary(&first)[1..], ["create 1"]);
-
-    // The backoff of index 0 is over, and the new pod is not cached yet.
-    let second = planned_at([written(job, &first), failed], at(6));
-    assert_eq!(summary(&second)[1..], ["create 1"]);
 }
