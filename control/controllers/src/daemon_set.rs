@@ -215,12 +215,12 @@ fn sync(cluster: &Cluster, set: &DaemonSet, now: Timestamp) -> Plan {
 
     let used = revisions::used(&owned);
     let is_used = |revision: &ControllerRevision| {
-        revision.name() == update.name()
-            || revision
-                .label(revisions::HASH_LABEL)
-                .is_some_and(|hash| used.contains(hash))
+        let hash = revision.label(revisions::HASH_LABEL);
+        hash.is_some_and(|hash| used.contains(hash))
     };
-    plan.then(history.truncate(set.spec.revision_history_limit, is_used));
+    // Unlike for a StatefulSet, old revisions count towards the limit while pods use them.
+    let is_old = |revision: &ControllerRevision| revision.name() != update.name();
+    plan.then(history.truncate(set.spec.revision_history_limit, is_old, is_used));
     plan
 }
 

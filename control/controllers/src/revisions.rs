@@ -119,22 +119,19 @@ impl Revisions {
         ))
     }
 
-    /// Deletes the oldest revisions beyond the limit. Those in use do not count.
+    /// Deletes the oldest unused revisions until at most `limit` of those that count are left.
     #[must_use]
     pub(crate) fn truncate(
         &self,
         limit: Option<i32>,
+        counts: impl Fn(&ControllerRevision) -> bool,
         is_used: impl Fn(&ControllerRevision) -> bool,
     ) -> Vec<Step> {
         let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(usize::MAX);
-        let unused: Vec<_> = self
-            .0
-            .iter()
+        let counted = || self.0.iter().filter(|revision| counts(revision));
+        let surplus = counted().count().saturating_sub(limit);
+        counted()
             .filter(|revision| !is_used(revision))
-            .collect();
-        let surplus = unused.len().saturating_sub(limit);
-        unused
-            .into_iter()
             .take(surplus)
             .map(|revision| delete(revision))
             .collect()

@@ -69,9 +69,9 @@ impl Controller for StatefulSets {
         }
     }
 
-    fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
+    fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, now: Timestamp) -> Plan {
         match cluster.stateful_sets.get(key) {
-            Some(set) => sync(cluster, set, now),
+            Some(set) => sync(cluster, set, attempt, now),
             None => Plan::nothing(),
         }
     }
@@ -85,6 +85,7 @@ struct View<'a> {
     /// The revision before the rollout, and that of the current template.
     current: Arc<ControllerRevision>,
     update: Arc<ControllerRevision>,
+    attempt: &'a Attempt,
     now: Timestamp,
 }
 
@@ -104,7 +105,7 @@ impl View<'_> {
     }
 }
 
-fn sync(cluster: &Cluster, set: &StatefulSet, now: Timestamp) -> Plan {
+fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp) -> Plan {
     let Some(selector) = LabelSelector::of_object(&set.spec.selector) else {
         return Plan::nothing();
     };
@@ -150,6 +151,7 @@ fn sync(cluster: &Cluster, set: &StatefulSet, now: Timestamp) -> Plan {
         pods,
         current: Arc::clone(current),
         update: Arc::clone(&update),
+        attempt,
         now,
     };
 
@@ -179,7 +181,8 @@ fn sync(cluster: &Cluster, set: &StatefulSet, now: Timestamp) -> Plan {
         let name = revision.name();
         name == view.current.name() || name == view.update.name() || used.contains(name)
     };
-    let truncation = history.truncate(set.spec.revision_history_limit, is_used);
+    let limit = set.spec.revision_history_limit;
+    let truncation = history.truncate(limit, |revision| !is_used(revision), is_used);
 
     // In the first batch, so that a refused pod does not hold it up.
     match batches.first_mut() {

@@ -239,3 +239,21 @@ fn a_rollout_with_surge_leaves_the_nodes_that_it_no_longer_tolerates() {
     simulation.edit(&Resource::POD, &starting, &status);
     assert_eq!(settle(&mut simulation), ["delete n1"]);
 }
+
+#[test]
+fn an_old_revision_in_use_stays_and_counts_towards_the_history_limit() {
+    let spec = json!({"updateStrategy": {"type": "OnDelete"}, "revisionHistoryLimit": 1});
+    let mut simulation = Simulation::new([node("n1", &json!([])), set(&spec)]);
+    settle(&mut simulation);
+
+    for image in ["two", "three"] {
+        let template = json!({"spec": {"containers": [{"name": "c", "image": image}]}});
+        simulation.edit(&KIND, &key(), &json!({"spec": {"template": template}}));
+        settle(&mut simulation);
+    }
+
+    let revisions = simulation.cluster.revisions.iter();
+    let mut numbers: Vec<_> = revisions.filter_map(|it| it.revision).collect();
+    numbers.sort_unstable();
+    assert_eq!(numbers, [1, 3]);
+}

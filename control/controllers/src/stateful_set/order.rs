@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_informers::action::Action;
+use kontiki_informers::action::{Action, Failure};
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_rules::events::EventRecord;
@@ -168,12 +168,16 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>, is_ordered: bool) -> (Vec<Vec
         }
         let mut batches = vec![claims::missing(view, ordinal)];
         if let Some(pod) = identity::pod(view, ordinal) {
+            batches.extend(create(view, &pod));
+
             // As upstream, the claims get their owners now: nobody may see the pod while it is
             // pending, and it may never be ready. They are left to a namesake that is not ours.
             if !pods::is_taken(view.cluster, pod.namespace(), pod.name()) {
-                batches[0].extend(claims::retain(view, &pod, ordinal, true));
+                // The owners go first, so that a crash cannot lose them. After a refusal they go
+                // beside the pod, which they must not hold up.
+                let was_refused = matches!(view.attempt.last, Some(Failure::Rejected { .. }));
+                batches[usize::from(was_refused)].extend(claims::retain(view, &pod, ordinal, true));
             }
-            batches.extend(create(view, &pod));
         }
         return (batches, false);
     };

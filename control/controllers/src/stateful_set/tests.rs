@@ -1,7 +1,8 @@
-use kontiki_informers::action::Action;
+use kontiki_informers::action::{Action, Failure};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::plan::Step;
 use crate::simulation::{Simulation, ready};
 
 fn set(spec: &Value) -> Value {
@@ -251,6 +252,38 @@ fn an_existing_claim_gets_its_owner_with_a_new_pod_but_not_from_a_namesake() {
         );
         assert_eq!(patches_claim, expected, "{other_pod}");
     }
+}
+
+#[test]
+fn a_claim_whose_new_owner_is_refused_does_not_hold_up_its_pod() {
+    let spec = json!({
+        "replicas": 0,
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+        "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"},
+    });
+    let claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data-db-0", "namespace": "a"}});
+    let mut simulation = Simulation::new([set(&spec), claim]);
+    settle(&mut simulation);
+    simulation.edit(&KIND, &key(), &json!({"spec": {"replicas": 1}}));
+    let refusal = Failure::Rejected {
+        code: 403,
+        reason: "Forbidden".into(),
+        message: "denied".into(),
+    };
+    let attempt = Attempt {
+        failures: 1,
+        last: Some(refusal),
+    };
+
+    let plan = StatefulSets.reconcile(&simulation.cluster, &key(), &attempt, simulation.now);
+
+    let patches_claim = |step: &Step| matches!(&step.action, Action::Patch { target, .. } if target.key.name == "data-db-0");
+    let creates_pod = |step: &Step| matches!(&step.action, Action::Create { resource, .. } if resource.kind == "Pod");
+    let batch_of = |test: &dyn Fn(&Step) -> bool| {
+        let mut batches = plan.batches.iter();
+        batches.position(|batch| batch.iter().any(test)).unwrap()
+    };
+    assert!(batch_of(&creates_pod) <= batch_of(&patches_claim));
 }
 
 #[test]
