@@ -79,10 +79,14 @@ pub(crate) fn status(
         start,
         &mut conditions,
     );
-    match replica_failure(sets) {
-        Some((reason, message)) => conditions.set("ReplicaFailure", "True", &reason, &message),
-        None => conditions.remove("ReplicaFailure"),
+    // As upstream, only a rollout reports the failures of its ReplicaSets.
+    if !goal.is_paused && !deployment.is_terminating() {
+        match replica_failure(sets) {
+            Some((reason, message)) => conditions.set("ReplicaFailure", "True", &reason, &message),
+            None => conditions.remove("ReplicaFailure"),
+        }
     }
+
     status["conditions"] = conditions.list.into();
     (status, deadline)
 }

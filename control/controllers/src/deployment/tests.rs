@@ -344,3 +344,23 @@ fn progress_is_left_alone_while_no_replica_set_can_be_created() {
         assert_eq!(status["conditions"][0], progress);
     }
 }
+
+#[test]
+fn a_paused_deployment_does_not_report_the_failure_of_its_replica_set() {
+    for is_paused in [false, true] {
+        let (mut cluster, mut set) = with_set();
+        let failure = json!({"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate"});
+        set["status"]["conditions"] = json!([failure]);
+        set["metadata"]["resourceVersion"] = "100".into();
+        cluster.put(set, now());
+        let mut edited = deployment(4, "one");
+        edited["spec"]["paused"] = is_paused.into();
+        edited["metadata"]["resourceVersion"] = "101".into();
+        cluster.put(edited, now());
+
+        settle(&mut cluster, 102);
+
+        let status = json!(cluster.deployments.iter().next().unwrap().status);
+        assert_eq!(status.to_string().contains("ReplicaFailure"), !is_paused);
+    }
+}
