@@ -66,7 +66,36 @@ def excuse(story, expected, states):
     running = {title for title, facts in ours if facts.get("phase") == "Running"}
     if "podAntiAffinity" in json.dumps(story) and {title for title, *_ in found} <= waiting & running:
         return "1.34 does not retry a pod when the victim whose anti-affinity kept it out is gone"
+
+    if story["theme"] == "StatefulSet" and "OnDelete" in json.dumps(story) and only_completes_update(ours, found):
+        return "1.34 never makes the update the current revision under OnDelete"
+
+    if len(states) > 1 and has_unblocked_owner(expected[len(states) - 2], theirs):
+        return "deliberate: Kubernetes has cleared blockOwnerDeletion, although there is no cycle"
     return None
+
+
+def only_completes_update(ours, found):
+    """Whether we have completed the update, and nothing differs but what follows from that."""
+    sets = [facts for title, facts in ours if title.startswith("StatefulSet")]
+    is_complete = all(facts.get("currentRevision") == facts.get("updateRevision") for facts in sets)
+    consequences = [
+        ("StatefulSet", "currentRevision"),
+        ("StatefulSet", "currentReplicas"),
+        ("ControllerRevision", "exists"),
+    ]
+    return is_complete and all((title.split()[0], fact) in consequences for title, fact, *_ in found)
+
+
+def has_unblocked_owner(before, after):
+    """Whether an object has lost `blockOwnerDeletion` from a reference while it was deleted."""
+    blocking = {(title, owner) for title, facts in before for owner in facts.get("owners", [])}
+    deleted = [(title, facts) for title, facts in after if facts.get("deleting")]
+    return any(
+        (title, f"{owner}, blockOwnerDeletion") in blocking
+        for title, facts in deleted
+        for owner in facts.get("owners", [])
+    )
 
 
 def is_rolling(state):
