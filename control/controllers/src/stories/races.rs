@@ -6,6 +6,7 @@
 mod cascades;
 mod jobs;
 mod open;
+mod preemption;
 #[cfg(test)]
 mod tests;
 mod workloads;
@@ -20,7 +21,7 @@ use super::trace::{Id, Trace};
 type Runs<'a> = [&'a Trace; 2];
 type Recogniser = fn(&Value, Runs<'_>) -> Option<Vec<Open>>;
 
-const RACES: [(&str, Recogniser); 9] = [
+const RACES: [(&str, Recogniser); 10] = [
     ("surplus replica", workloads::surplus_replica),
     ("two owners", cascades::two_owners),
     ("refused daemon", workloads::refused_daemon),
@@ -30,6 +31,7 @@ const RACES: [(&str, Recogniser); 9] = [
     ("non-blocking dependent", cascades::non_blocking_dependent),
     ("unseen progress", workloads::unseen_progress),
     ("unseen termination", jobs::unseen_termination),
+    ("unseen nomination", preemption::unseen_nomination),
 ];
 
 /// Returns the names of the races that have gone differently.

@@ -23,6 +23,8 @@ pub(super) enum Open {
     Progress(Id),
     /// The conditions of this Job.
     Verdict(Id),
+    /// The node of this pod.
+    Node(Id),
     /// How far the deletion of this object has come, as long as something holds it up.
     Deletion(Id),
     /// Whether this owner, once it is deleted, still waits for its dependents.
@@ -68,6 +70,7 @@ impl Open {
             | Self::Readiness(_)
             | Self::Progress(_)
             | Self::Verdict(_)
+            | Self::Node(_)
             | Self::Deletion(_) => false,
         }
     }
@@ -100,6 +103,7 @@ impl Open {
                     .for_each(|it| *it = Value::Null);
             }
             (Self::Verdict(job), _) if *job == id => object["status"]["conditions"] = Value::Null,
+            (Self::Node(pod), _) if *pod == id => object["spec"]["nodeName"] = Value::Null,
             _ => {}
         }
     }

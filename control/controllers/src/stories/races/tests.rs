@@ -324,3 +324,24 @@ fn only_a_dependent_that_does_not_block_may_outlast_its_owner() {
         "+ ConfigMap child",
     );
 }
+
+#[test]
+fn only_another_leader_may_bind_a_preemptor_elsewhere() {
+    let mut victim = object("p1", &[]);
+    victim["spec"]["nodeName"] = "a".into();
+    let start = Trace::starting_with([victim, object("p2", &[]), object("c", &[])]);
+    let bind = |run: &Trace, term, node: &str| {
+        run.write(term, "p2", |mut pod| {
+            pod["spec"]["nodeName"] = node.into();
+            pod["status"] = Value::Null;
+            Some(pod)
+        })
+    };
+    let nominated = start.set("p2", ["status", "nominatedNodeName"], "a");
+    let calm = bind(&nominated.remove("p1"), 1, "a");
+    let elsewhere = |term| bind(&start.remove("p1"), term, "b");
+
+    assert_race(&calm, &elsewhere(2), "unseen nomination");
+    assert_differs(&calm, &elsewhere(1), "+ Pod");
+    assert_differs(&calm, &elsewhere(2).remove("c"), "- ConfigMap");
+}

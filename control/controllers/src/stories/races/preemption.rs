@@ -1,0 +1,28 @@
+//! Races between a preemption and a change of leader.
+
+use serde_json::Value;
+
+use super::{Open, Runs, differs, id_if};
+use crate::stories::node;
+use crate::stories::trace::{Id, Trace, Write};
+
+/// One leader deletes a victim, and another binds the preemptor without having seen its nomination.
+/// It takes the best node, which need not be the victim's.
+pub(super) fn unseen_nomination(victim: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
+    let [calm, faulty] = runs;
+    let victim_id = id_if(victim, &["Pod"])?;
+    let eviction = faulty.writes_to(&victim_id).find(|it| it.deletes())?;
+
+    let is_nomination =
+        |write: &&Write| write.object()["status"]["nominatedNodeName"] == node::name(victim);
+    let preemptor = Id::of(calm.writes.iter().find(is_nomination)?.object());
+    let bound_to = |run| binding(run, &preemptor).map(|write| node::name(write.object()));
+
+    let is_race = eviction.term? != binding(faulty, &preemptor)?.term? && differs(runs, bound_to);
+    is_race.then(|| vec![Open::Node(preemptor)])
+}
+
+fn binding<'a>(run: &'a Trace, pod: &Id) -> Option<&'a Write> {
+    let is_waiting = |it: &Value| Id::of(it) == *pod && !node::is_on_node(it);
+    run.writes.iter().find(|write| write.ends(is_waiting))
+}
