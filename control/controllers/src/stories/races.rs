@@ -9,6 +9,7 @@ mod open;
 mod preemption;
 #[cfg(test)]
 mod tests;
+mod volumes;
 mod workloads;
 
 use serde_json::Value;
@@ -21,10 +22,11 @@ use super::trace::{Id, Trace};
 type Runs<'a> = [&'a Trace; 2];
 type Recogniser = fn(&Value, Runs<'_>) -> Option<Vec<Open>>;
 
-const RACES: [(&str, Recogniser); 10] = [
+const RACES: [(&str, Recogniser); 12] = [
     ("surplus replica", workloads::surplus_replica),
     ("two owners", cascades::two_owners),
     ("refused daemon", workloads::refused_daemon),
+    ("freed revision", workloads::freed_revision),
     ("fullest node", workloads::fullest_node),
     ("reversed scaling", workloads::reversed_scaling),
     ("interrupted scale-down", workloads::interrupted_scale_down),
@@ -32,6 +34,7 @@ const RACES: [(&str, Recogniser); 10] = [
     ("unseen progress", workloads::unseen_progress),
     ("unseen termination", jobs::unseen_termination),
     ("unseen nomination", preemption::unseen_nomination),
+    ("last volume", volumes::last_volume),
 ];
 
 /// Returns the names of the races that have gone differently.

@@ -19,12 +19,16 @@ pub(super) enum Open {
     Counts(Id),
     /// Whether the revisions below this number are still kept.
     RevisionsBelow(i64),
+    /// Whether this revision is still kept.
+    Revision(Id),
     /// The condition `Progressing` of this Deployment.
     Progress(Id),
     /// The conditions of this Job.
     Verdict(Id),
     /// The node of this pod.
     Node(Id),
+    /// Whether this claim has a volume.
+    Binding(Id),
     /// How far the deletion of this object has come, as long as something holds it up.
     Deletion(Id),
     /// Whether this owner, once it is deleted, still waits for its dependents.
@@ -58,6 +62,7 @@ impl Open {
             Self::RevisionsBelow(latest) => {
                 object["revision"].as_i64().is_some_and(|it| it < *latest)
             }
+            Self::Revision(revision) => *revision == id,
             Self::Deletion(raced) if *raced == id => {
                 is_terminating(object)
                     || run
@@ -71,6 +76,7 @@ impl Open {
             | Self::Progress(_)
             | Self::Verdict(_)
             | Self::Node(_)
+            | Self::Binding(_)
             | Self::Deletion(_) => false,
         }
     }
@@ -104,6 +110,12 @@ impl Open {
             }
             (Self::Verdict(job), _) if *job == id => object["status"]["conditions"] = Value::Null,
             (Self::Node(pod), _) if *pod == id => object["spec"]["nodeName"] = Value::Null,
+            (Self::Binding(claim), _) if *claim == id => object["status"] = Value::Null,
+            (Self::Binding(claim), "PersistentVolume")
+                if object["spec"]["claimRef"]["name"] == claim.name =>
+            {
+                object["spec"]["claimRef"] = Value::Null
+            }
             _ => {}
         }
     }

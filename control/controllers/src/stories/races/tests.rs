@@ -17,6 +17,10 @@ fn kind(name: &str) -> &'static str {
         "a" => "DaemonSet",
         "j" => "Job",
         "p" => "Pod",
+        "h" => "ControllerRevision",
+        "s" => "StatefulSet",
+        "v" => "PersistentVolume",
+        "w" => "PersistentVolumeClaim",
         _ => "ConfigMap",
     }
 }
@@ -232,6 +236,10 @@ fn only_a_binding_leaves_open_which_node_loses_a_pod() {
     assert_race(&calm, &bound("b").remove("p2"), "fullest node");
     assert_differs(&pending.remove("p1"), &pending.remove("p2"), "owned by r1");
     assert_differs(&calm, &bound("a").remove("p2"), "owned by r2");
+
+    let repeated = |run: &Trace| run.remove("p1").remove("p2").create(1, "p4", "r1");
+    assert_race(&calm, &repeated(&bound("b")), "interrupted scale-down");
+    assert_differs(&pending.remove("p1"), &repeated(&pending), "owned by r1");
 }
 
 #[test]
@@ -344,4 +352,54 @@ fn only_another_leader_may_bind_a_preemptor_elsewhere() {
     assert_race(&calm, &elsewhere(2), "unseen nomination");
     assert_differs(&calm, &elsewhere(1), "+ Pod");
     assert_differs(&calm, &elsewhere(2).remove("c"), "- ConfigMap");
+}
+
+#[test]
+fn only_a_revision_that_was_in_use_may_outlive_a_later_one() {
+    let with_hash = |mut object: Value, hash: i64| {
+        object["metadata"]["labels"] = json!({"controller-revision-hash": hash.to_string()});
+        object
+    };
+    let start = |used| {
+        let revisions = [1, 2].map(|number| {
+            let mut revision = with_hash(object(&format!("h{number}"), &["a"]), number);
+            revision["revision"] = number.into();
+            revision
+        });
+        let others = [object("a", &[]), with_hash(pod("p1", "a", "n"), used)];
+        Trace::starting_with(revisions.into_iter().chain(others)).remove("p1")
+    };
+    let (used, unused) = (start(1), start(2));
+
+    assert_race(&used.remove("h1"), &used.remove("h2"), "freed revision");
+    assert_differs(
+        &unused.remove("h1"),
+        &unused.remove("h2"),
+        "+ ControllerRevision",
+    );
+    assert_differs(&used.remove("h1"), &used, "+ ControllerRevision");
+}
+
+#[test]
+fn either_claim_may_get_the_last_volume_but_none_may_miss_a_free_one() {
+    let phase = ["status", "phase"];
+    let start = |names: &[&str]| {
+        let all = ["s", "w1", "w2"].iter().chain(names);
+        Trace::starting_with(all.map(|name| object(name, &[])))
+            .set("w1", phase, "Pending")
+            .set("w2", phase, "Pending")
+    };
+    let bind = |run: &Trace, claim| {
+        run.set("v1", ["spec", "claimRef"], json!({"name": claim}))
+            .set(claim, phase, "Bound")
+    };
+    let (scarce, ample) = (start(&["v1"]), start(&["v1", "v2"]));
+
+    assert_race(&bind(&scarce, "w1"), &bind(&scarce, "w2"), "last volume");
+    assert_differs(
+        &bind(&ample, "w1"),
+        &bind(&ample, "w2"),
+        "+ PersistentVolumeClaim",
+    );
+    assert_differs(&bind(&scarce, "w1"), &scarce, "+ PersistentVolumeClaim");
 }

@@ -6,6 +6,7 @@ use kontiki_schema::typed::{apps_v1, metadata};
 use serde_json::Value;
 
 use super::{Open, Runs, differs, id_if};
+use crate::revisions::HASH_LABEL;
 use crate::stories::trace::{Id, Trace, Write, owners};
 use crate::stories::{api, node};
 
@@ -58,26 +59,21 @@ pub(super) fn interrupted_scale_down(set: &Value, runs: Runs<'_>) -> Option<Vec<
 
     let first_unplanned = deleted.iter().position(is_unplanned)?;
     let (_, node) = &deleted[first_unplanned];
-    let is_race = planned_nodes.len() > 1
-        && first_unplanned > 0
-        && planned_nodes.iter().any(|other| other != node);
+    let is_halfway = planned_nodes.len() > 1 && first_unplanned > 0;
+    // The answer to a deletion was lost, and new pods have filled another node meanwhile.
+    let is_repeated =
+        deleted.len() > planned_nodes.len() && runs.iter().all(|run| binds_new_pod(set, run));
+
+    let is_race = (is_halfway || is_repeated) && planned_nodes.iter().any(|other| other != node);
     is_race.then(|| replaced_pods(set, runs))
 }
 
 /// A rollout deletes old pods from the fullest node, before or after the new ones are bound.
 pub(super) fn fullest_node(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let id = id_if(set, &["ReplicaSet"])?;
-    let deployment = owners(set).pop_first()?;
-    let binds_new_pod = |run: &Trace| {
-        let mut siblings = sets_of(&deployment, run).filter(|other| *other != id);
-        siblings.any(|other| {
-            run.pod_writes(&other)
-                .any(|it| it.ends(|pod| !node::is_on_node(pod)))
-        })
-    };
-
     let [one, other] = runs.map(|run| nodes_of_victims(&id, run));
-    let is_race = one.len() == other.len() && one != other && runs.into_iter().all(binds_new_pod);
+    let is_race =
+        one.len() == other.len() && one != other && runs.iter().all(|run| binds_new_pod(set, run));
     is_race.then(|| vec![Open::Survivors(id)])
 }
 
@@ -101,6 +97,28 @@ pub(super) fn refused_daemon(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
         Open::Counts(id),
         Open::RevisionsBelow(revisions.max().unwrap_or(0)),
     ])
+}
+
+/// A DaemonSet has too many revisions, and pods use the oldest. It deletes that one or a later one,
+/// whichever it first sees unused.
+pub(super) fn freed_revision(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
+    let id = id_if(set, &["DaemonSet"])?;
+    let before = || runs[0].before.iter().filter(|it| id.owns(it));
+    let is_deleted =
+        |revision: &Value, run: &Trace| run.writes_to(&Id::of(revision)).any(|it| it.deletes());
+
+    let revisions = before().filter(|it| it["kind"] == "ControllerRevision");
+    let raced: Vec<_> = revisions
+        .filter(|it| differs(runs, |run| is_deleted(it, run)))
+        .collect();
+    let oldest = raced.iter().min_by_key(|it| it["revision"].as_i64())?;
+
+    let hash = |object: &Value| object["metadata"]["labels"][HASH_LABEL].clone();
+    let was_used = before().any(|it| it["kind"] == "Pod" && hash(it) == hash(oldest));
+    let deletions = |run| raced.iter().filter(|it| is_deleted(it, run)).count();
+
+    let is_race = was_used && !differs(runs, deletions);
+    is_race.then(|| raced.iter().map(|it| Open::Revision(Id::of(it))).collect())
 }
 
 /// A pod is replaced between two writes of a status, so that a stalled Deployment sees no progress.
@@ -142,6 +160,19 @@ fn replaced_pods(set: &Value, runs: Runs<'_>) -> Vec<Open> {
 
     open.extend(owners(set).into_iter().chain([id]).map(Open::Counts));
     open
+}
+
+/// Whether a pod of another ReplicaSet of the same Deployment is bound.
+fn binds_new_pod(set: &Value, run: &Trace) -> bool {
+    let Some(deployment) = owners(set).pop_first() else {
+        return false;
+    };
+
+    let mut siblings = sets_of(&deployment, run).filter(|other| *other != Id::of(set));
+    siblings.any(|other| {
+        run.pod_writes(&other)
+            .any(|it| it.ends(|pod| !node::is_on_node(pod)))
+    })
 }
 
 fn sets_of(deployment: &Id, run: &Trace) -> impl Iterator<Item = Id> {
