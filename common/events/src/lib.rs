@@ -26,7 +26,7 @@ pub type QueuedEvent = (Client, EventRecord, Instant);
 
 /// The queue shared by all recorders.
 pub fn queue() -> (mpsc::Sender<QueuedEvent>, mpsc::Receiver<QueuedEvent>) {
-    mpsc::channel(limits::EVENT_QUEUE_MAX)
+    mpsc::channel(limits::WARNING_ROOM_FACTOR * limits::EVENT_QUEUE_MAX)
 }
 
 /// Records the events of one component, under its identity.
@@ -53,9 +53,24 @@ impl EventRecorder {
     /// Queues an event, or drops it when the queue is full.
     pub fn record(&self, record: EventRecord) {
         let due = Instant::now() + limits::EVENT_DELAY;
-        let queued = self.queue.try_send((self.client.clone(), record, due));
-        if queued.is_err() {
+        let waiting = self.queue.max_capacity() - self.queue.capacity();
+
+        let is_queued = waiting < room_for(&record, limits::EVENT_QUEUE_MAX)
+            && self
+                .queue
+                .try_send((self.client.clone(), record, due))
+                .is_ok();
+        if !is_queued {
             tracing::debug!("event dropped, because the queue is full");
         }
+    }
+}
+
+/// What a limit for Normal Events is for this one.
+fn room_for(record: &EventRecord, limit: usize) -> usize {
+    if record.warning {
+        limits::WARNING_ROOM_FACTOR * limit
+    } else {
+        limit
     }
 }

@@ -7,6 +7,8 @@ use std::time::Duration;
 pub const EVENT_QUEUE_MAX: usize = 1024;
 /// The same in all namespaces together.
 pub(crate) const EVENTS_WAITING_MAX: usize = 4096;
+/// Warnings may fill this many times as much, so that Normal Events never crowd them out.
+pub(crate) const WARNING_ROOM_FACTOR: usize = 2;
 /// Namespaces in which the control plane writes an Event at once.
 pub(crate) const EVENTS_AT_ONCE_MAX: usize = 8;
 

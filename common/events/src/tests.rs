@@ -87,3 +87,55 @@ async fn the_events_of_a_node_are_not_throttled() {
     assert_eq!(sent[0], "POST a");
     assert_eq!(sent[1..], vec!["PATCH a"; count - 1]);
 }
+
+#[tokio::test]
+async fn a_warning_is_written_although_normal_events_overflow() {
+    let (sent, mut bodies) = mpsc::unbounded_channel();
+    let (open, is_open) = tokio::sync::watch::channel(false);
+    let api = tower::service_fn(move |request: Request<Body>| {
+        let (sent, mut is_open) = (sent.clone(), is_open.clone());
+        async move {
+            is_open.wait_for(|it| *it).await.unwrap();
+            sent.send(request.into_body().collect_bytes().await.unwrap())
+                .unwrap();
+            Ok::<_, Infallible>(Response::new(Body::empty()))
+        }
+    });
+    let (queue, records) = queue();
+    let recorder = EventRecorder::new(Client::new(api, "default"), &queue);
+    let flood_and_warn = |round: usize| {
+        let count = 2 * limits::EVENT_QUEUE_MAX;
+        for number in 0..=count {
+            recorder.record(EventRecord {
+                about: ObjectReference::default(),
+                component: "c",
+                warning: number == count,
+                reason: "R",
+                message: format!("{round}-{number}"),
+            });
+        }
+    };
+
+    // The first flood fills the channel, and the second the writer's own queue.
+    flood_and_warn(0);
+    tokio::spawn(write_queued(
+        Source::Node("n".into()),
+        Timestamp::now,
+        records,
+    ));
+    let drained = || queue.reserve_many(queue.max_capacity());
+    drop(drained().await);
+    flood_and_warn(1);
+    drop(drained().await);
+    open.send_replace(true);
+
+    let (mut written, mut warnings) = (0, 0);
+    while warnings < 2 {
+        let next = tokio::time::timeout(Duration::from_secs(60), bodies.recv());
+        let event: serde_json::Value =
+            serde_json::from_slice(&next.await.unwrap().unwrap()).unwrap();
+        written += 1;
+        warnings += usize::from(event["type"] == "Warning");
+    }
+    assert_eq!(written, limits::EVENT_QUEUE_MAX + warnings);
+}

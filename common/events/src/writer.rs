@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::spam_filter::SpamFilter;
-use crate::{QueuedEvent, limits};
+use crate::{QueuedEvent, limits, room_for};
 
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -91,8 +91,8 @@ pub async fn write_queued(
             name: record.namespace().to_owned(),
             size: 1,
         };
-        if unwritten >= limits::EVENTS_WAITING_MAX
-            || shares.waiting(&namespace) >= limits::EVENT_QUEUE_MAX
+        if unwritten >= room_for(record, limits::EVENTS_WAITING_MAX)
+            || shares.waiting(&namespace) >= room_for(record, limits::EVENT_QUEUE_MAX)
         {
             tracing::debug!(
                 namespace = namespace.name,
