@@ -49,8 +49,8 @@ use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 use tower::Layer;
 
-pub use self::access::embedded;
 use self::access::{Authorized, authorized};
+pub use self::access::{embedded, embedded_with_group_commit};
 pub use self::http::HttpConfig;
 use self::metrics::layer::Counting;
 use self::offloading::Offloading;

@@ -220,6 +220,8 @@ pub(crate) const SNAPSHOT_IDLE: Duration = Duration::from_secs(300);
 /// it is more. Beyond that, the follower gets another snapshot.
 pub(crate) const LOG_RETAINED_BYTES: u64 = 1 << 30;
 
+/// How long an embedded API server's proposal is held for others, if that server stays busy.
+pub(crate) const GROUP_COMMIT_DELAY_MAX: Duration = Duration::from_millis(8);
 /// Timeout of a client request, to which two election timeouts are added:
 /// `etcdserver: request timed out`. etcd's default.
 pub const REQUEST_WORK_TIME: Duration = Duration::from_secs(5);

@@ -36,6 +36,7 @@ mod elections;
 mod failover;
 mod force_new_cluster;
 mod format;
+mod group_commit;
 mod handle;
 mod identity;
 mod idle;
@@ -83,6 +84,7 @@ mod usage;
 
 pub use self::cluster_version::DowngradeRefusal;
 pub use self::config::{MemberConfig, Peer, Timing, Tuning};
+pub use self::group_commit::GroupCommit;
 pub use self::handle::Member;
 pub use self::overview::{OVERVIEW_PATH, Overview};
 

@@ -36,7 +36,7 @@ use kontiki_store::config::notice::Notice;
 use kontiki_store::config::values::Values;
 use kontiki_store::config::{self, StoreConfig, StoreSettings};
 use kontiki_store::edge::{self, EdgeConfig};
-use kontiki_store::member::Member;
+use kontiki_store::member::{GroupCommit, Member};
 use tokio_util::sync::CancellationToken;
 
 use self::member_thread::{leads, start_store};
@@ -101,6 +101,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if arguments.control.end_with_parent {
         signals::end_with_parent()?;
     }
+
+    let group_commit = GroupCommit::default();
+    let held = group_commit.clone();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         // With a single worker, one long task would delay every request.
         .worker_threads(
@@ -108,10 +111,12 @@ pub fn run(arguments: &Arguments) -> Result<()> {
                 .map_or(1, usize::from)
                 .max(2),
         )
+        // A worker parks only if it finds no task to steal, so another's long task holds up nothing.
+        .on_thread_park(move || held.release())
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;
-    runtime.block_on(arguments.serve(values, notices))
+    runtime.block_on(arguments.serve(values, notices, group_commit))
 }
 
 /// `--max-request-bytes` limits clients. The API server has its own limit on objects.
@@ -163,7 +168,12 @@ fn gather(values: Values, notices: &mut Vec<Notice>) -> Result<Values> {
 }
 
 impl Arguments {
-    async fn serve(&self, values: Values, notices: Vec<Notice>) -> Result<()> {
+    async fn serve(
+        &self,
+        values: Values,
+        notices: Vec<Notice>,
+        group_commit: GroupCommit,
+    ) -> Result<()> {
         let shutdown = signals::shutdown()?;
         let data_dir = PathBuf::from(if values.is_given("data-dir") {
             values.text("data-dir")
@@ -219,7 +229,9 @@ impl Arguments {
 
         tokio::spawn(place.clone().settle(member.clone(), peer_urls));
         let waiting = tokio::spawn(readiness::report_waiting(member.clone()));
-        let storage = Storage::new(edge::embedded(member.clone(), for_api_server(&edge)));
+        let limits = for_api_server(&edge);
+        let services = edge::embedded_with_group_commit(member.clone(), limits, group_commit);
+        let storage = Storage::new(services);
         let findings = Findings {
             encryption: self.encryption_digest(),
             ..Findings::default()

@@ -22,13 +22,14 @@ use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::server::NamedService;
 use tonic::{Extensions, Request, Status};
+use tower::util::BoxCloneSyncService;
 use tower::{Layer as _, Service, ServiceExt};
 
 use super::surface::KV_PATH;
 use super::{Edge, EdgeConfig};
 use crate::auth::{AuthError, AuthState, Caller};
 use crate::error::StoreError;
-use crate::member::Member;
+use crate::member::{GroupCommit, Member};
 use crate::tls::OverTls;
 
 /// What an RPC requires before its request is read.
@@ -103,8 +104,8 @@ fn needs_data(path: &str) -> bool {
 
 /// Marks requests from inside this process. Private, so that requests from the network can never
 /// carry it.
-#[derive(Clone, Copy, Debug)]
-struct Embedded;
+#[derive(Clone, Debug)]
+struct Embedded(Option<GroupCommit>);
 
 /// The gRPC services for components in the same process, exempt from permission checks.
 pub fn embedded(
@@ -114,11 +115,31 @@ pub fn embedded(
 + Clone
 + Send
 + Sync {
+    in_process(member, config, Embedded(None))
+}
+
+/// [`embedded`], with group commit for the transactions.
+pub fn embedded_with_group_commit(
+    member: Member,
+    config: EdgeConfig,
+    group_commit: GroupCommit,
+) -> impl Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible, Future: Send>
++ Clone
++ Send
++ Sync {
+    in_process(member, config, Embedded(Some(group_commit)))
+}
+
+fn in_process(
+    member: Member,
+    config: EdgeConfig,
+    mark: Embedded,
+) -> BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible> {
     let edge = Edge::new(member, config);
     let kv = edge.counting().layer(edge.kv());
     let rest = edge.grpc();
     let service = tower::service_fn(move |mut request: http::Request<Body>| {
-        request.extensions_mut().insert(Embedded);
+        request.extensions_mut().insert(mark.clone());
         // As in `Surface`, the frequent calls bypass the router.
         if request.uri().path().starts_with(KV_PATH) {
             Either::Left(
@@ -132,7 +153,7 @@ pub fn embedded(
     });
 
     // Boxed, so that it is compiled in this crate, which is optimised for speed.
-    tower::util::BoxCloneSyncService::new(service)
+    BoxCloneSyncService::new(service)
 }
 
 /// A request's metadata and extensions, evaluated only when needed.
@@ -157,6 +178,10 @@ pub(crate) fn split<T>(request: Request<T>) -> (Sender, T) {
 impl Sender {
     pub(super) fn is_embedded(&self) -> bool {
         self.extensions.get::<Embedded>().is_some()
+    }
+
+    pub(super) fn group_commit(&self) -> Option<&GroupCommit> {
+        self.extensions.get::<Embedded>()?.0.as_ref()
     }
 
     /// Builds another request from the same sender.

@@ -184,14 +184,16 @@ impl Kv for Edge {
             self.read_settled(RequestKind::ReadonlyTxn, serializable, read)
                 .await?
         } else {
-            let caller = self.caller(&sender).await?;
-            (
-                response!(
-                    self.member.propose_as(&caller, Command::Txn(request)).await,
-                    Txn
-                ),
-                None,
-            )
+            let command = Command::Txn(request);
+            let reply = match sender.group_commit() {
+                // Boxed, so that the futures of other clients' calls stay small.
+                Some(group) => group.propose(&self.member, command).boxed().await,
+                None => {
+                    let caller = self.caller(&sender).await?;
+                    self.member.propose_as(&caller, command).await
+                }
+            };
+            (response!(reply, Txn), None)
         };
 
         answer.header = self.complete(answer.header);

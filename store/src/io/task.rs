@@ -58,6 +58,11 @@ impl Tasks {
         self.spawner.spawn(self.tracker.track_future(task));
     }
 
+    /// For tasks that a shutdown does not wait for.
+    pub(crate) fn spawner(&self) -> &Spawner {
+        &self.spawner
+    }
+
     pub(crate) fn close(&self) {
         self.tracker.close();
     }
