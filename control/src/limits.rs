@@ -102,7 +102,7 @@ pub const AUDIT_ID_SIZE_MAX: usize = 128;
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A server's address is removed from `endpoints/kubernetes` this long after its last heartbeat.
 pub const SERVER_ADDRESS_TTL_S: i64 = 15;
-/// Interval of those heartbeats while there are other servers.
+/// Interval of those heartbeats while another server may be dead.
 pub(crate) const SERVER_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(750);
 /// The others connect to a server that has sent none for this long.
 pub(crate) const SERVER_OVERDUE_S: i64 = 1;

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use futures::future::BoxFuture;
+use tokio::sync::watch;
 
 /// The store member in this process.
 pub trait LocalMember: fmt::Debug + Send + Sync {
@@ -17,6 +18,10 @@ pub trait LocalMember: fmt::Debug + Send + Sync {
     }
     /// The store's quota in bytes, if it has one.
     fn quota(&self) -> Option<u64> {
+        None
+    }
+    /// Follows the number of members. It is `None` while any of them fails to reach another.
+    fn connected_members(&self) -> Option<watch::Receiver<Option<usize>>> {
         None
     }
     /// Asks for a data format, and tells whether it is in use.

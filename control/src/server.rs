@@ -436,10 +436,12 @@ impl Startup {
         }
 
         let name = config.advertise_name.as_ref();
+        let member = config.member.as_ref();
         let registration = Registration {
             api,
             address,
             named: name.map(|name| format!("{name}:{}", address.port())),
+            connected_members: member.and_then(|member| member.connected_members()),
             withdrawn: CancellationToken::new(),
         };
         let objects = bootstrap::maintain_cluster_objects(

@@ -172,3 +172,35 @@ fn an_agent_leaves_a_frozen_server_and_starts_new_pods() {
     }
     dev.stop();
 }
+
+#[test]
+fn idle_servers_slow_their_heartbeats_and_still_remove_a_dead_one_early() {
+    let mut dev = Dev::start(3, 0);
+    let etcdctl = dev.etcdctl();
+    let json = |arguments: &[&str]| -> Value {
+        serde_json::from_str(&etcdctl.run(&[arguments, &["-w", "json"]].concat())).unwrap()
+    };
+    let servers = wait_for("three servers to register", TIMEOUT, || {
+        Some(json(&["get", "--prefix", "/kontiki/servers/"])).filter(|it| it["count"] == 3)
+    });
+    for server in servers["kvs"].as_array().unwrap() {
+        let lease = format!("{:x}", server["lease"].as_i64().unwrap());
+        wait_for("a pause of three seconds in a heartbeat", TIMEOUT, || {
+            let left = json(&["lease", "timetolive", &lease]);
+            (left["granted-ttl"].as_i64()? - left["ttl"].as_i64()? > 3).then_some(())
+        });
+    }
+
+    dev.kill("server-3");
+
+    // The expiry of the lease would leave no such line.
+    wait_for("another server to remove the address", TIMEOUT, || {
+        let logs = ["server-1", "server-2"].map(|name| {
+            std::fs::read_to_string(dev.dir.path().join(format!("data/logs/{name}.log"))).unwrap()
+        });
+        logs.concat()
+            .contains("removing a dead server")
+            .then_some(())
+    });
+    dev.stop();
+}

@@ -228,6 +228,11 @@ impl Member {
         self.parts.replica.leadership.clone()
     }
 
+    /// Follows the number of members. It is `None` while any of them fails to reach another.
+    pub fn connected_members(&self) -> watch::Receiver<Option<usize>> {
+        self.parts.probes.connected.subscribe()
+    }
+
     /// Waits for a leader, for a few election timeouts at most.
     ///
     /// # Errors

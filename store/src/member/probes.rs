@@ -4,12 +4,13 @@
 //! the other lanes it queues behind data, so a late answer means a busy link or a broken one. A
 //! *path test* tells which: it sends a message of several packets over a connection of its own.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
+use tokio::sync::watch;
 
 use super::congestion;
 use super::copies::Copies;
@@ -35,6 +36,8 @@ pub(super) struct Probes {
     contact: Arc<Contact>,
     rollback: Arc<Rollback>,
     copies: Arc<Copies>,
+    /// The number of members, while each reaches all others.
+    pub(super) connected: watch::Sender<Option<usize>>,
 }
 
 /// One of each runs at a time.
@@ -72,6 +75,7 @@ impl Probes {
             contact: contact.clone(),
             rollback: rollback.clone(),
             copies: copies.clone(),
+            connected: watch::Sender::new(None),
         }
     }
 
@@ -85,6 +89,7 @@ impl Probes {
         for round in 0_u64.. {
             let others = self.others();
             self.replica.links.retain(&others);
+            self.publish_connected(others.len() + 1);
             for member in others {
                 self.check(
                     member,
@@ -109,6 +114,13 @@ impl Probes {
     pub(super) fn answer(&self, from: MemberId, probe: &[u8]) -> Bytes {
         self.receive(from, report::decode(probe));
         self.report_to(from)
+    }
+
+    fn publish_connected(&self, members: usize) {
+        let reports = self.replica.links.reports(self.replica.config.id);
+        let now = reports.values().all(BTreeSet::is_empty).then_some(members);
+        self.connected
+            .send_if_modified(|known| std::mem::replace(known, now) != now);
     }
 
     fn others(&self) -> Vec<MemberId> {

@@ -14,6 +14,7 @@ use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{create_if_absent, create_kubernetes_service, system};
@@ -36,6 +37,8 @@ pub(crate) struct Registration {
     pub address: SocketAddr,
     /// A host and a port for node agents, beside the address.
     pub named: Option<String>,
+    /// Of the store, if a member runs in this process.
+    pub connected_members: Option<watch::Receiver<Option<usize>>>,
     pub withdrawn: CancellationToken,
 }
 

@@ -57,6 +57,10 @@ impl LocalMember for Embedded {
         self.0.quota_bytes().try_into().ok()
     }
 
+    fn connected_members(&self) -> Option<watch::Receiver<Option<usize>>> {
+        Some(self.0.connected_members())
+    }
+
     fn request_format(&self, format: u16) -> bool {
         self.0.request_format(format);
         self.0.format() >= format

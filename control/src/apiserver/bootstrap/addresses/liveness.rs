@@ -3,6 +3,10 @@
 //! A short lease would also expire while its server is only overloaded, and node agents would drop
 //! that server from their lists. So it takes two signs: the lease is not renewed, and the address
 //! accepts no connection, which the kernel of a busy machine still does.
+//!
+//! A server dies with its store member, and the members probe each other anyway. So servers send
+//! frequent heartbeats, and check those of others, only while a member is unreachable or a server
+//! has none.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,33 +15,71 @@ use futures::future::try_join_all;
 use kontiki_api::mvccpb::KeyValue;
 use kontiki_schema::status::ApiError;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::{RENEW_INTERVAL, Registration, SERVERS};
 use crate::limits::{
-    SERVER_CONNECT_TIMEOUT, SERVER_DEAD_S, SERVER_HEARTBEAT_INTERVAL, SERVER_OVERDUE_S,
+    SERVER_ADDRESS_TTL_S, SERVER_CONNECT_TIMEOUT, SERVER_DEAD_S, SERVER_HEARTBEAT_INTERVAL,
+    SERVER_OVERDUE_S,
 };
+
+/// The checks go on until a lease would have expired: a member may return without its server.
+const CALM_ROUNDS: u128 =
+    SERVER_ADDRESS_TTL_S as u128 * 1000 / SERVER_HEARTBEAT_INTERVAL.as_millis();
+
+#[derive(Clone, Copy, PartialEq)]
+enum Round {
+    /// Lists the servers, and renews this one's lease.
+    Heartbeat,
+    /// Also removes the dead ones.
+    Check,
+}
 
 impl Registration {
     /// Never returns.
     pub(super) async fn remove_dead_servers(&self) {
+        let members = self.connected_members.clone();
+        let mut members = members.unwrap_or_else(|| watch::channel(None).1);
         let mut known = Vec::new();
         loop {
-            let (checked, ()) = tokio::join!(
-                self.check_others(&mut known),
-                sleep(SERVER_HEARTBEAT_INTERVAL)
-            );
+            while is_calm(&mut members, &known) {
+                tokio::select! {
+                    Ok(()) = members.changed() => {}
+                    () = sleep(RENEW_INTERVAL) => self.round(&mut known, Round::Heartbeat).await,
+                }
+            }
 
-            match checked {
-                Ok(()) if known == [self.address] => sleep(RENEW_INTERVAL).await,
-                Ok(()) => {}
-                Err(error) => tracing::debug!(%error, "cannot check the other servers"),
+            // The others get one round to notice the trouble, and to send their heartbeats.
+            let mut round = Round::Heartbeat;
+            let mut calm_rounds = 0;
+            while calm_rounds < CALM_ROUNDS {
+                tokio::join!(
+                    self.round(&mut known, round),
+                    sleep(SERVER_HEARTBEAT_INTERVAL)
+                );
+                round = Round::Check;
+
+                if is_calm(&mut members, &known) {
+                    calm_rounds += 1;
+                } else {
+                    calm_rounds = 0;
+                }
+                if known == [self.address] {
+                    sleep(RENEW_INTERVAL).await;
+                }
             }
         }
     }
 
-    /// Sends this server's heartbeat too. `known` has the servers of the previous check.
-    async fn check_others(&self, known: &mut Vec<SocketAddr>) -> Result<(), ApiError> {
+    async fn round(&self, known: &mut Vec<SocketAddr>, round: Round) {
+        if let Err(error) = self.try_round(known, round).await {
+            tracing::debug!(%error, "cannot check the other servers");
+        }
+    }
+
+    /// `known` has the servers of the previous round.
+    async fn try_round(&self, known: &mut Vec<SocketAddr>, round: Round) -> Result<(), ApiError> {
         let storage = self.api.storage();
         let entries = storage.leased_keys(SERVERS).await?;
         let mut servers: BTreeMap<SocketAddr, KeyValue> = entries
@@ -57,6 +99,9 @@ impl Registration {
             self.publish().await?;
         }
         *known = addresses;
+        if round == Round::Heartbeat {
+            return Ok(());
+        }
 
         let checks = servers
             .into_iter()
@@ -77,6 +122,12 @@ impl Registration {
         storage.delete(entry.key, entry.mod_revision).await?;
         self.publish().await
     }
+}
+
+/// Whether all members reach each other, and there are no further servers.
+fn is_calm(members: &mut watch::Receiver<Option<usize>>, servers: &[SocketAddr]) -> bool {
+    let connected = *members.borrow_and_update();
+    connected.is_some_and(|count| servers.len() <= count)
 }
 
 async fn accepts_connections(address: SocketAddr) -> bool {
