@@ -4,4 +4,5 @@ pub mod allocator;
 pub mod config_file;
 pub mod logging;
 pub mod notify;
+pub mod program_text;
 pub mod signals;

@@ -39,7 +39,7 @@ use self::footprint::Footprint;
 use super::joining::Join;
 use crate::commands::operate::image;
 use crate::process::address::{LostAddress, restart_on_move};
-use crate::process::{config_file, logging, notify, signals};
+use crate::process::{config_file, logging, notify, program_text, signals};
 
 /// The kubelet's port, at which API servers connect.
 const PORT: u16 = 10250;
@@ -266,6 +266,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;
+    runtime.spawn(program_text::unmap_after_start());
     runtime.block_on(async {
         let shutdown = signals::shutdown()?;
         for image in &arguments.image {

@@ -48,7 +48,7 @@ use super::welcome::{Invitation, Welcome};
 use super::{control, store};
 use crate::commands::inspect::status;
 use crate::commands::inspect::status::note::Findings;
-use crate::process::{config_file, logging, notify, signals};
+use crate::process::{config_file, logging, notify, program_text, signals};
 
 /// Attempts to join while other servers join at the same time.
 const JOIN_ATTEMPTS: u32 = 5;
@@ -428,6 +428,7 @@ impl Arguments {
 
         let manifests = async {
             readiness::report_ready(&control.client()).await;
+            tokio::spawn(program_text::unmap_after_start());
             manifests::follow(
                 control.client(),
                 self.manifests.clone(),
