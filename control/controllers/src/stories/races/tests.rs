@@ -355,7 +355,7 @@ fn only_another_leader_may_bind_a_preemptor_elsewhere() {
 }
 
 #[test]
-fn only_a_revision_that_was_in_use_may_outlive_a_later_one() {
+fn only_its_pods_or_a_refusal_may_keep_the_oldest_revision() {
     let with_hash = |mut object: Value, hash: i64| {
         object["metadata"]["labels"] = json!({"controller-revision-hash": hash.to_string()});
         object
@@ -378,6 +378,10 @@ fn only_a_revision_that_was_in_use_may_outlive_a_later_one() {
         "+ ControllerRevision",
     );
     assert_differs(&used.remove("h1"), &used, "+ ControllerRevision");
+
+    let mut refused = unused;
+    refused.refused.push(object("p2", &["a"]));
+    assert_race(&refused.remove("h1"), &refused, "refused daemon");
 }
 
 #[test]

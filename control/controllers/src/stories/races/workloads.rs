@@ -83,20 +83,22 @@ pub(super) fn refused_daemon(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let [one, other]: [BTreeSet<_>; 2] =
         runs.map(|run| nodes_of_victims(&id, run).into_iter().collect());
     let has_begun = !one.is_empty() && !other.is_empty();
-    if !has_begun || one == other || !runs.iter().all(|run| run.has_refusal(&id)) {
+    if !has_begun || !runs.iter().all(|run| run.has_refusal(&id)) {
         return None;
     }
 
-    // An old revision stays for as long as one of its pods does.
-    let revisions = runs[0]
-        .after
-        .iter()
-        .filter_map(|it| it["revision"].as_i64());
-    Some(vec![
-        Open::Pods(id.clone(), &one ^ &other),
-        Open::Counts(id),
-        Open::RevisionsBelow(revisions.max().unwrap_or(0)),
-    ])
+    // An old revision stays for as long as one of its pods does, and is deleted after the pods.
+    let revisions = |run: &Trace| -> BTreeSet<i64> {
+        let numbers = run.after.iter().filter_map(|it| it["revision"].as_i64());
+        numbers.collect()
+    };
+    let old_revisions = Open::RevisionsBelow(revisions(runs[0]).pop_last().unwrap_or(0));
+    if one == other {
+        return differs(runs, revisions).then(|| vec![old_revisions]);
+    }
+
+    let pods = Open::Pods(id.clone(), &one ^ &other);
+    Some(vec![pods, Open::Counts(id), old_revisions])
 }
 
 /// A DaemonSet has too many revisions, and pods use the oldest. It deletes that one or a later one,
