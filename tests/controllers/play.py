@@ -37,11 +37,22 @@ def record(cluster, story, patience=1):
 def settle(cluster, namespace, wait_s, quiet_s):
     for passed_s in cluster.clock():
         # The one worker that binds volumes falls behind the beat, and the deletion of a namespace pauses.
-        phases = [item.get("status", {}).get("phase") for item in cluster.seen(namespace) if item["kind"] != "Pod"]
-        factor = 10 if "Terminating" in phases else 3 if "Pending" in phases else 1
+        objects = cluster.seen(namespace)
+        phases = [item.get("status", {}).get("phase") for item in objects if item["kind"] != "Pod"]
+        factor = 10 if "Terminating" in phases or has_unsettled_volume(objects) else 3 if "Pending" in phases else 1
         is_quiet = cluster.quiet_s(namespace) >= quiet_s * factor
         if (is_quiet and passed_s >= max(wait_s, STEADY_S)) or passed_s > wait_s + RESTLESS_S:
             return
+
+
+def has_unsettled_volume(objects):
+    """No volume stays pending, or bound to a claim that is gone."""
+    uids = {item["metadata"]["uid"] for item in objects}
+    for volume in (item for item in objects if item["kind"] == "PersistentVolume"):
+        phase = volume.get("status", {}).get("phase")
+        if phase == "Pending" or (phase == "Bound" and volume["spec"].get("claimRef", {}).get("uid") not in uids):
+            return True
+    return False
 
 
 def follow(cluster, story, expected, timeout_s=15):
