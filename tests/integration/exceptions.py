@@ -16,6 +16,7 @@ class Kind(Enum):
     FLAG = "flag"
     PARTIAL = "partial"
     DIFFERENCE = "difference"
+    TIMING = "timing"
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,8 @@ from outcome import Outcome, Verdict
 
 RUN_MIN = 520
 PASSED_SHARE_MIN = 0.95
+# How long a test is repeated that is listed as depending on timing.
+REPEAT_S = 60
 
 
 @dataclass
@@ -25,6 +27,7 @@ class Test:
     package: packages.Package
     name: str
     exception: exceptions.Entry | None
+    depends_on_timing: bool
     result: Outcome | None = None
 
     def expected(self) -> Verdict:
@@ -57,6 +60,11 @@ def main() -> None:
     with ThreadPoolExecutor(options.jobs) as pool:
         list(pool.map(lambda test: run(test, options), to_run))
 
+    for test in (test for test in to_run if test.depends_on_timing):
+        deadline = time.monotonic() + REPEAT_S
+        while test.result.verdict == Verdict.FAILED and time.monotonic() < deadline:
+            run(test, options)
+
     options.out.mkdir(parents=True, exist_ok=True)
     (options.out / "results.txt").write_text("".join(f"{test}\n" for test in tests))
     print(f"\nResults and logs: {options.out}")
@@ -68,11 +76,14 @@ def select(found: list[packages.Package], options: argparse.Namespace) -> list[T
     if unknown := set(options.packages) - {package.name for package in found}:
         sys.exit(f"upstream has no package {min(unknown)}")
 
-    entries = exceptions.read()
+    listed = exceptions.read()
+    timing = [entry for entry in listed if entry.kind == exceptions.Kind.TIMING]
+    entries = [entry for entry in listed if entry not in timing]
     tests = []
     for package in found:
         for name in package.tests:
-            test = Test(package, name, next((entry for entry in entries if entry.matches(package.name, name)), None))
+            exception = next((entry for entry in entries if entry.matches(package.name, name)), None)
+            test = Test(package, name, exception, any(entry.matches(package.name, name) for entry in timing))
             if test.expected() == Verdict.NOT_RUN:
                 test.result = Outcome(Verdict.NOT_RUN, "listed")
             tests.append(test)
