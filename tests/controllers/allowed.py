@@ -72,7 +72,27 @@ def excuse(story, expected, states):
 
     if len(states) > 1 and has_unblocked_owner(expected[len(states) - 2], theirs):
         return "deliberate: Kubernetes has cleared blockOwnerDeletion, although there is no cycle"
+
+    said = [step["say"] for step in story["steps"][: len(states)]]
+    if said[-1] == "delete the namespace" and "backoffLimitPerIndex" in json.dumps(story):
+        is_gone = not any(title.startswith("Namespace") for title, _ in ours)
+        if is_gone and has_held_failure(theirs):
+            return "deliberate: in Kubernetes, a Job's failed pod holds up the deletion of its namespace"
+
+    is_rolled_back = any(step.startswith("roll back") for step in said)
+    if is_rolled_back and said[-1].startswith("set {'replicas'") and has_equal_replica_sets(states[-2]):
+        return "deliberate: after a rollback, which of two equal ReplicaSets is scaled first"
     return None
+
+
+def has_held_failure(state):
+    pods = [facts for title, facts in state if title.startswith("Pod ") and facts.get("phase") == "Failed"]
+    return any("batch.kubernetes.io/job-tracking" in facts.get("finalizers", []) for facts in pods)
+
+
+def has_equal_replica_sets(state):
+    sizes = [facts["desired"] for title, facts in state if title.startswith("ReplicaSet") and facts.get("desired")]
+    return len(set(sizes)) < len(sizes)
 
 
 def only_completes_update(ours, found):
