@@ -111,7 +111,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
                 .map_or(1, usize::from)
                 .max(2),
         )
-        // A worker parks only if it finds no task to steal, so another's long task holds up nothing.
+        // Any worker that parks has found no queued task, so a long request holds up no write.
         .on_thread_park(move || held.release())
         .enable_all()
         .build()
