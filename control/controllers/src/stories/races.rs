@@ -25,7 +25,7 @@ type Recogniser = fn(&Value, Runs<'_>) -> Option<Vec<Open>>;
 const RACES: [(&str, Recogniser); 12] = [
     ("surplus replica", workloads::surplus_replica),
     ("two owners", cascades::two_owners),
-    ("refused daemon", workloads::refused_daemon),
+    ("refused successor", workloads::refused_successor),
     ("freed revision", workloads::freed_revision),
     ("fullest node", workloads::fullest_node),
     ("reversed scaling", workloads::reversed_scaling),

@@ -16,6 +16,8 @@ pub(super) struct Trace {
     pub writes: Vec<Write>,
     /// The pods that a quota or a webhook has refused.
     pub refused: Vec<Value>,
+    /// The answers that never reached their leader.
+    pub unanswered: Vec<Arc<Value>>,
     pub after: Vec<Arc<Value>>,
 }
 

@@ -23,7 +23,7 @@ use super::trace::{Term, Trace, Write};
 use super::{clock, node, watch};
 
 const START: &str = "2026-06-01T00:00:00Z";
-/// A step that takes more ticks is in an endless loop.
+/// A leader that takes more ticks for a step is in an endless loop.
 const TICKS_MAX: usize = 5000;
 const WARM_UP: Duration = Duration::from_secs(1);
 
@@ -155,7 +155,9 @@ impl<'a> World<'a> {
 
     pub(super) fn run_for(&mut self, duration: Duration) -> Result<(), String> {
         let end = clock::now() + duration;
-        for _ in 0..TICKS_MAX {
+        let mut ticks = 0;
+        while ticks < TICKS_MAX {
+            let term = self.term;
             let Some(tick) = self.inputs.first_entry().filter(|it| *it.key() < end) else {
                 clock::set(end);
                 return Ok(());
@@ -166,6 +168,9 @@ impl<'a> World<'a> {
                 self.handle(input)?;
             }
             self.run_leaders()?;
+
+            // Each new leader repeats work, and faults may bring thousands of them.
+            ticks = if self.term == term { ticks + 1 } else { 0 };
         }
         Err(format!("{}, the story does not settle", self.name))
     }
@@ -224,7 +229,9 @@ impl<'a> World<'a> {
         if self.faults.strikes(Fault::LostRequest) {
             self.log(Some(term), &format!("{request}: lost"));
         } else if self.faults.strikes(Fault::LostAnswer) {
-            let _ = self.serve(Some(term), &request)?;
+            if let Ok(object) = self.serve(Some(term), &request)? {
+                self.trace.unanswered.push(object);
+            }
             self.log(Some(term), "loses that answer");
         } else {
             answer = self.serve(Some(term), &request)?;

@@ -15,6 +15,8 @@ pub(super) enum Open {
     Readiness(Id),
     /// Which of its pods exist on these nodes.
     Pods(Id, BTreeSet<String>),
+    /// Whether the pods of these names exist.
+    NamedPods(BTreeSet<String>),
     /// The status of this workload, and what Services, budgets and quotas make of its pods.
     Counts(Id),
     /// Whether the revisions below this number are still kept.
@@ -57,6 +59,7 @@ impl Open {
             Self::Pods(owner, nodes) => {
                 owner.owns_pod(object) && nodes.contains(node::name(object))
             }
+            Self::NamedPods(names) => id.kind == "Pod" && names.contains(&id.name),
             // A slice is replaced when it loses its last endpoint.
             Self::Counts(_) => id.kind == "EndpointSlice",
             Self::RevisionsBelow(latest) => {

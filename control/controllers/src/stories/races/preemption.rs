@@ -1,4 +1,4 @@
-//! Races between a preemption and a change of leader.
+//! Races between a preemption and faults.
 
 use serde_json::Value;
 
@@ -6,8 +6,8 @@ use super::{Open, Runs, differs, id_if};
 use crate::stories::node;
 use crate::stories::trace::{Id, Trace, Write};
 
-/// One leader deletes a victim, and another binds the preemptor without having seen its nomination.
-/// It takes the best node, which need not be the victim's.
+/// A leader binds a preemptor without knowing its nomination: another leader has deleted the victim,
+/// or the nomination was never stored. It takes the best node, which need not be the victim's.
 pub(super) fn unseen_nomination(victim: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let [calm, faulty] = runs;
     let victim_id = id_if(victim, &["Pod"])?;
@@ -18,7 +18,9 @@ pub(super) fn unseen_nomination(victim: &Value, runs: Runs<'_>) -> Option<Vec<Op
     let preemptor = Id::of(calm.writes.iter().find(is_nomination)?.object());
     let bound_to = |run| binding(run, &preemptor).map(|write| node::name(write.object()));
 
-    let is_race = eviction.term? != binding(faulty, &preemptor)?.term? && differs(runs, bound_to);
+    let is_unseen = eviction.term? != binding(faulty, &preemptor)?.term?
+        || !faulty.writes.iter().any(|write| is_nomination(&write));
+    let is_race = is_unseen && differs(runs, bound_to);
     is_race.then(|| vec![Open::Node(preemptor)])
 }
 

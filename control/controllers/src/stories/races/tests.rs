@@ -114,12 +114,17 @@ fn assert_differs(calm: &Trace, faulty: &Trace, line: &str) {
 }
 
 #[test]
-fn only_the_surplus_of_two_leaders_may_cost_an_older_pod() {
+fn only_the_surplus_of_two_leaders_or_a_lost_answer_may_cost_an_older_pod() {
     let calm = Trace::starting_with([object("r", &[]), pod("p1", "r", "a")]).create(1, "p2", "r");
     let surplus_by = |term| calm.create(term, "p3", "r").remove("p1");
 
     assert_race(&calm, &surplus_by(2), "surplus replica");
     assert_differs(&calm, &surplus_by(1), "- Pod * of step 01");
+    let unanswered = Trace {
+        unanswered: vec![calm.writes[0].object().clone().into()],
+        ..surplus_by(1)
+    };
+    assert_race(&calm, &unanswered, "surplus replica");
     assert_differs(&calm, &surplus_by(2).remove("p2"), "- Pod");
     assert_differs(
         &calm,
@@ -253,12 +258,26 @@ fn only_a_refusal_may_stop_a_rollout_of_daemons() {
     let mut refused = begun.clone();
     refused.refused.push(object("p3", &["agent"]));
 
-    assert_race(&refused.remove("p2"), &refused, "refused daemon");
+    assert_race(&refused.remove("p2"), &refused, "refused successor");
     assert_differs(&begun.remove("p2"), &begun, "+ Pod * of step 01");
     assert_differs(
         &refused.remove("p2"),
         &refused.create(1, "p4", "agent"),
         "+ Pod * of step 02",
+    );
+}
+
+#[test]
+fn a_refusal_leaves_open_only_the_stateful_pods_that_one_run_has_deleted() {
+    let pods = ["p1", "p2", "p3"].map(|name| pod(name, "s", "a"));
+    let mut refused = Trace::starting_with(pods.into_iter().chain([object("s", &[])])).remove("p1");
+    refused.refused.push(object("p1", &["s"]));
+
+    assert_race(&refused.remove("p2"), &refused, "refused successor");
+    assert_differs(
+        &refused.remove("p2"),
+        &refused.set("p3", ["spec", "nodeName"], "b"),
+        "+ Pod",
     );
 }
 
@@ -334,7 +353,7 @@ fn only_a_dependent_that_does_not_block_may_outlast_its_owner() {
 }
 
 #[test]
-fn only_another_leader_may_bind_a_preemptor_elsewhere() {
+fn only_a_leader_that_lacks_the_nomination_may_bind_a_preemptor_elsewhere() {
     let mut victim = object("p1", &[]);
     victim["spec"]["nodeName"] = "a".into();
     let start = Trace::starting_with([victim, object("p2", &[]), object("c", &[])]);
@@ -347,9 +366,11 @@ fn only_another_leader_may_bind_a_preemptor_elsewhere() {
     };
     let nominated = start.set("p2", ["status", "nominatedNodeName"], "a");
     let calm = bind(&nominated.remove("p1"), 1, "a");
-    let elsewhere = |term| bind(&start.remove("p1"), term, "b");
+    let elsewhere = |term| bind(&nominated.remove("p1"), term, "b");
+    let never_nominated = bind(&start.remove("p1"), 1, "b");
 
     assert_race(&calm, &elsewhere(2), "unseen nomination");
+    assert_race(&calm, &never_nominated, "unseen nomination");
     assert_differs(&calm, &elsewhere(1), "+ Pod");
     assert_differs(&calm, &elsewhere(2).remove("c"), "- ConfigMap");
 }
@@ -379,9 +400,13 @@ fn only_its_pods_or_a_refusal_may_keep_the_oldest_revision() {
     );
     assert_differs(&used.remove("h1"), &used, "+ ControllerRevision");
 
+    let later = used.remove("h2");
+    assert_race(&later, &later.remove("h1"), "freed revision");
+    assert_differs(&used, &used.remove("h1"), "- ControllerRevision");
+
     let mut refused = unused;
     refused.refused.push(object("p2", &["a"]));
-    assert_race(&refused.remove("h1"), &refused, "refused daemon");
+    assert_race(&refused.remove("h1"), &refused, "refused successor");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Races between a workload's controller and its pods.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use kontiki_schema::typed::{apps_v1, metadata};
 use serde_json::Value;
@@ -10,7 +11,8 @@ use crate::revisions::HASH_LABEL;
 use crate::stories::trace::{Id, Trace, Write, owners};
 use crate::stories::{api, node};
 
-/// Two leaders replace one replica under different names, and the surplus costs an older pod.
+/// Two leaders create one replica under different names, or one does after a lost answer. The
+/// surplus costs an older pod.
 pub(super) fn surplus_replica(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let id = id_if(set, &["ReplicaSet", "ReplicationController"])?;
     let creators = |run: &Trace| -> Vec<_> {
@@ -20,7 +22,11 @@ pub(super) fn surplus_replica(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> 
 
     let [needed, created] = runs.map(creators);
     let has_two_creators = created.iter().any(|term| *term != created[0]);
-    let has_surplus = has_two_creators && created.len() > needed.len();
+    let has_lost_answer = runs[1].pod_writes(&id).any(|write| {
+        let is_answer = |it: &Arc<Value>| **it == *write.object();
+        write.creates() && runs[1].unanswered.iter().any(is_answer)
+    });
+    let has_surplus = (has_two_creators || has_lost_answer) && created.len() > needed.len();
     (has_surplus && differs(runs, |run| run.victims(&id).len())).then(|| replaced_pods(set, runs))
 }
 
@@ -77,11 +83,18 @@ pub(super) fn fullest_node(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     is_race.then(|| vec![Open::Survivors(id)])
 }
 
-/// A refused pod stops a DaemonSet's rollout, after more or fewer of its deletions.
-pub(super) fn refused_daemon(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
-    let id = id_if(set, &["DaemonSet"])?;
+/// A refused pod stops the rollout of a DaemonSet or StatefulSet, after more or fewer of its
+/// deletions.
+pub(super) fn refused_successor(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
+    let id = id_if(set, &["DaemonSet", "StatefulSet"])?;
+    let is_daemon_set = id.kind == "DaemonSet";
+    // The names of a DaemonSet's pods differ between runs.
+    let slot = |pod: &Value| match is_daemon_set {
+        true => node::name(pod).to_owned(),
+        false => Id::of(pod).name,
+    };
     let [one, other]: [BTreeSet<_>; 2] =
-        runs.map(|run| nodes_of_victims(&id, run).into_iter().collect());
+        runs.map(|run| run.victims(&id).into_iter().map(slot).collect());
     let has_begun = !one.is_empty() && !other.is_empty();
     if !has_begun || !runs.iter().all(|run| run.has_refusal(&id)) {
         return None;
@@ -97,12 +110,15 @@ pub(super) fn refused_daemon(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
         return differs(runs, revisions).then(|| vec![old_revisions]);
     }
 
-    let pods = Open::Pods(id.clone(), &one ^ &other);
+    let pods = match is_daemon_set {
+        true => Open::Pods(id.clone(), &one ^ &other),
+        false => Open::NamedPods(&one ^ &other),
+    };
     Some(vec![pods, Open::Counts(id), old_revisions])
 }
 
 /// A DaemonSet has too many revisions, and pods use the oldest. It deletes that one or a later one,
-/// whichever it first sees unused.
+/// whichever it first sees unused, or both if it has not seen its first deletion.
 pub(super) fn freed_revision(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let id = id_if(set, &["DaemonSet"])?;
     let before = || runs[0].before.iter().filter(|it| id.owns(it));
@@ -119,7 +135,11 @@ pub(super) fn freed_revision(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let was_used = before().any(|it| it["kind"] == "Pod" && hash(it) == hash(oldest));
     let deletions = |run| raced.iter().filter(|it| is_deleted(it, run)).count();
 
-    let is_race = was_used && !differs(runs, deletions);
+    let is_repeated = deletions(runs[0]) == 0
+        && raced.len() == 1
+        && before().any(|it| it["kind"] == "ControllerRevision" && is_deleted(it, runs[0]));
+
+    let is_race = was_used && (!differs(runs, deletions) || is_repeated);
     is_race.then(|| raced.iter().map(|it| Open::Revision(Id::of(it))).collect())
 }
 
