@@ -31,6 +31,7 @@ use crate::commands::inspect::{check, history, plan, status, why};
 use crate::commands::operate::{
     image, kubeconfig, member, recover, reset, rotate, snapshot, token, undo,
 };
+use crate::commands::run::node_agent::data_plane;
 use crate::commands::run::{control, dev, kube_apiserver, node_agent, proxy, server, store, up};
 use crate::commands::{completion, man_pages, nearby};
 use crate::process::{allocator, config_file, logging, signals};
@@ -141,6 +142,13 @@ pub fn main() -> ExitCode {
 fn run(mut arguments: Vec<OsString>) -> ExitCode {
     if kube_apiserver::is_called(&arguments) {
         return exit_code(kube_apiserver::run(arguments).map(|()| ExitCode::SUCCESS));
+    }
+
+    if arguments
+        .get(1)
+        .is_some_and(|first| first == data_plane::COMMAND)
+    {
+        return exit_code(data_plane::run(arguments.get(2)).map(|()| ExitCode::SUCCESS));
     }
 
     let named_etcd = net::is_named_etcd(&arguments);

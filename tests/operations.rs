@@ -10,3 +10,4 @@ mod lifetime;
 mod lock_out;
 mod lost_store;
 mod nodes;
+mod restarts;

@@ -4,6 +4,7 @@ pub mod footprint;
 pub mod machines;
 pub mod memory;
 pub mod pki;
+pub mod visits;
 pub mod writer;
 
 use std::path::PathBuf;

@@ -6,16 +6,16 @@
 pub mod erase;
 mod former_paths;
 mod lock_out;
+mod network;
 mod restart;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, OptionFuture};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_rules::parts::{Disabled, Part};
 use kube::runtime::wait::await_condition;
 use kube::{Api, Client};
 use tokio::sync::{mpsc, watch};
@@ -27,7 +27,7 @@ use self::restart::Restart;
 use crate::check;
 pub use crate::client::access::ClusterAccess;
 use crate::client::known_cluster::KnownCluster;
-use crate::client::recorder::{Note, Recorder};
+use crate::client::recorder::Note;
 use crate::client::{disabled, failover, recorder};
 use crate::config::Mode;
 pub use crate::config::{AgentConfig, CapacityOverrides, PodLimits};
@@ -40,19 +40,14 @@ pub use crate::io::machine::is_shutting_down;
 use crate::kubelet_api::KubeletApi;
 use crate::kubelet_api::access::Reviewer;
 use crate::limits::{API_RETRY_MAX, EVICTION_QUEUE_LEN, POD_CIDR_TIMEOUT};
-use crate::network::dns::server::DnsListener;
-use crate::network::host::Damage;
+pub use crate::network::data_plane::DataPlane;
+use crate::network::data_plane::{self, Predecessor};
 use crate::network::host::driver::Host;
 use crate::network::pod_rules::PodRules;
+use crate::network::policies;
+use crate::network::routes::Networks;
 use crate::network::routes::driver::Outcome;
-use crate::network::routes::{Family, Networks};
 use crate::network::services::driver::Services;
-use crate::network::services::host_ports::PodPorts;
-use crate::network::services::kernel::ServiceRules;
-use crate::network::services::router::Router;
-use crate::network::services::routes::NodeView;
-use crate::network::siblings::Siblings;
-use crate::network::{ingress, policies, routes};
 use crate::node::eviction::driver::Evictor;
 use crate::node::lease::NodeLease;
 use crate::node::reporter::{NetworkReports, NodeReporter};
@@ -165,6 +160,7 @@ async fn recover(runtime: &Runtime, files: Files) -> Result<HashMap<String, Rest
 /// API.
 pub async fn remove_pods(config: &AgentConfig) -> Result<(), AgentError> {
     let runtime = open_runtime(config).await?;
+    data_plane::stop(&config.run_dir).await;
     for pod in runtime.recover().await? {
         runtime.remove_sandbox(&pod.plan.pod_uid).await?;
     }
@@ -292,6 +288,10 @@ impl Agent {
         let api = KubeApi::new(self.client.clone(), services.clone(), recorder.clone());
         let context = self.context(Arc::new(api), pod_table.clone(), pod_rules)?;
 
+        // At once, because it closes its ports if no agent comes.
+        let predecessor = Predecessor::find(&config.run_dir).await;
+        let lease = OnceLock::new();
+
         // Large futures are boxed. Each level would copy them on the stack, which stays resident.
         let work = async {
             Box::pin(self.await_vacancy(!restored.is_empty())).await;
@@ -299,8 +299,9 @@ impl Agent {
             recorder.record_node(&config.node_name, starting());
             let client = self.client.clone();
             let runtime = self.runtime.clone();
-            let lease =
+            let acquired =
                 NodeLease::acquire(client, node.clone(), runtime, recorder.clone(), config).await;
+            let lease = lease.get_or_init(|| Arc::new(acquired)).clone();
 
             let pods = async {
                 let disabled = disabled::fetch(&self.client).await;
@@ -308,7 +309,15 @@ impl Agent {
                 let range = self.set_up_network(&node, &network.routes).await;
                 range.inspect(|range| host.choose_mtu(*range));
                 let pods = pods::Pods::new(context.clone(), restored, evictions, reporter.clone());
-                let inputs = (host_ports, damage.clone(), &disabled);
+                let serving = network::Network {
+                    agent: &self,
+                    node: &node,
+                    ranges: range,
+                    disabled: &disabled,
+                    services: &services,
+                    recorder: &recorder,
+                    damage: damage.clone(),
+                };
                 tokio::join!(
                     Box::pin(pods.run(self.client.clone(), &config.node_name, events)),
                     policies::driver::follow(
@@ -319,14 +328,7 @@ impl Agent {
                         recorder.clone(),
                         damage
                     ),
-                    Box::pin(self.serve_network(
-                        &node,
-                        range,
-                        &network.routes,
-                        &services,
-                        inputs,
-                        &recorder
-                    )),
+                    Box::pin(serving.serve(predecessor, host_ports, &network.routes)),
                     OptionFuture::from(
                         range.map(|range| Box::pin(host.keep(range, &network.firewall)))
                     ),
@@ -368,7 +370,7 @@ impl Agent {
         );
         tokio::select! {
             _ = features => Ok(()),
-            () = self.await_shutdown(&shutdown, &reporter, &evictor) => Ok(()),
+            () = self.await_shutdown(&shutdown, &reporter, &evictor, &lease) => Ok(()),
         }
     }
 
@@ -437,91 +439,18 @@ impl Agent {
         shutdown: &CancellationToken,
         reporter: &NodeReporter,
         evictor: &Evictor,
+        lease: &OnceLock<Arc<NodeLease>>,
     ) {
         shutdown.cancelled().await;
-        if !self.config.shutdown_grace.is_zero() && machine::is_shutting_down().await {
+        if !machine::is_shutting_down().await {
+            let goes_on_serving = self.config.data_plane_arguments.is_some();
+            if let Some(lease) = lease.get().filter(|_| goes_on_serving) {
+                lease.announce_restart().await;
+            }
+        } else if !self.config.shutdown_grace.is_zero() {
             tracing::info!("the machine is shutting down: stopping all pods");
             reporter.report_shutdown().await;
             evictor.stop_all().await;
-        }
-    }
-
-    /// Serves DNS, Services, Ingresses and Gateways, and keeps the routes to other nodes and a
-    /// spare sandbox. Never returns.
-    async fn serve_network(
-        &self,
-        node: &Node,
-        ranges: Option<Networks>,
-        outcome: &watch::Sender<Outcome>,
-        services: &Arc<Services>,
-        (host_ports, damage, disabled): (mpsc::Receiver<PodPorts>, Damage, &Disabled),
-        recorder: &Recorder,
-    ) {
-        let config = &self.config;
-        let client = || self.client.clone();
-        let (dns, view) = self.listen_for_dns(disabled).await;
-        let has_ingress = !disabled.contains(Part::Ingress);
-        // A CNI plugin routes between nodes itself.
-        let routed = if config.network == Mode::Cni {
-            None
-        } else {
-            ranges
-        };
-        let gateway_address = if has_ingress {
-            self.runtime.gateway()
-        } else {
-            None
-        };
-
-        let gateways =
-            |address| ingress::driver::gateways::serve(client(), address, services.clone());
-        let resolve = |dns: DnsListener| {
-            dns.serve(
-                services.clone(),
-                &config.cluster_domain,
-                config.resolv_conf.as_deref(),
-            )
-        };
-        let router = Router::new(
-            view,
-            node,
-            self.service_rules(ranges),
-            recorder.clone(),
-            &config.run_dir,
-            Siblings(config.address_for_pods),
-        );
-        let route = |ranges| {
-            routes::driver::follow(client(), config, node, ranges, outcome, damage.clone())
-        };
-
-        tokio::join!(
-            Box::pin(self.runtime.keep_spare()),
-            services.follow(client(), router, host_ports, damage.clone()),
-            Box::pin(ingress::driver::serve(
-                client(),
-                config,
-                node,
-                services.clone(),
-                recorder.clone(),
-                has_ingress
-            )),
-            OptionFuture::from(gateway_address.map(gateways)),
-            OptionFuture::from(dns.map(resolve)),
-            OptionFuture::from(routed.map(route)),
-        );
-    }
-
-    fn service_rules(&self, ranges: Option<Networks>) -> ServiceRules {
-        let families: &[Family] = if ranges.is_some_and(|ranges| ranges.ipv6.is_some()) {
-            &Family::BOTH
-        } else {
-            &[Family::V4]
-        };
-        let rules = ServiceRules::new(&self.config.bridge, families);
-        if self.config.network == Mode::Cni {
-            rules.for_any_interface()
-        } else {
-            rules
         }
     }
 
@@ -544,34 +473,6 @@ impl Agent {
                 .collect(),
             cluster_domain: self.config.cluster_domain.clone(),
         }
-    }
-
-    /// Opens the node's DNS server, to which the Service rules then DNAT queries.
-    async fn listen_for_dns(&self, disabled: &Disabled) -> (Option<DnsListener>, NodeView) {
-        let listener = match self.runtime.gateway() {
-            Some(address) if !disabled.contains(Part::Dns) => {
-                DnsListener::bind(address).await.map(Some)
-            }
-            _ => Ok(None),
-        };
-        let listener = listener.unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot serve DNS to pods");
-            None
-        });
-
-        let dns = listener
-            .as_ref()
-            .and_then(|listener| listener.backends().ok());
-        (
-            listener,
-            NodeView {
-                name: self.config.node_name.clone(),
-                dns,
-                address: Some(self.config.address),
-                disabled: disabled.clone(),
-                ..NodeView::default()
-            },
-        )
     }
 
     /// Sets up the range of addresses that the cluster has assigned to the node's pods, and returns

@@ -90,6 +90,10 @@ pub struct AgentConfig {
     pub manifest_dir: Option<PathBuf>,
     /// Program and leading arguments of the shim. Defaults to this program.
     pub shim_command: Option<Vec<String>>,
+    /// With these arguments, the shim's program runs a [`DataPlane`](crate::agent::DataPlane), and
+    /// the node goes on serving while the agent restarts. `None` ends DNS and Ingresses with the
+    /// agent.
+    pub data_plane_arguments: Option<Vec<String>>,
 }
 
 /// Capacity to report instead of the detected one.
@@ -165,6 +169,7 @@ impl AgentConfig {
             shutdown_grace: Duration::ZERO,
             manifest_dir: None,
             shim_command: None,
+            data_plane_arguments: None,
             node_name,
         }
     }

@@ -205,6 +205,25 @@ pub(crate) const HANDSHAKE_STUCK_AFTER: Duration = Duration::from_millis(500);
 pub(crate) const HANDSHAKE_SWEEPS_WAITING: usize = 1024;
 /// Delay before the rules of Services are written again, after the kernel has refused them.
 pub const SERVICE_RULES_RETRY: Duration = Duration::from_secs(5);
+/// A data plane without an agent then closes all ports but those of DNS: its rules are too old.
+pub(crate) const DATA_PLANE_UNATTENDED_MAX: Duration = Duration::from_secs(5 * 60);
+/// How often a data plane without an agent checks whether it has been replaced.
+pub(crate) const DATA_PLANE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A replaced data plane keeps its idle connections for this long.
+pub(crate) const DATA_PLANE_DRAIN_DELAY: Duration = Duration::from_secs(3);
+/// It ends its remaining requests and WebSockets after this time.
+pub(crate) const DATA_PLANE_DRAIN_MAX: Duration = Duration::from_secs(60 * 60);
+/// A previous data plane that does not hand its sockets over in this time is killed.
+pub(crate) const DATA_PLANE_HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Once the Services are known, the new data plane takes over after this time at the latest.
+pub(crate) const DATA_PLANE_TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
+/// A data plane that does not take a batch of changes in this time is replaced.
+pub(crate) const DATA_PLANE_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Backoff before a failed data plane is started again.
+pub(crate) const DATA_PLANE_RESTART_FIRST: Duration = Duration::from_millis(20);
+pub(crate) const DATA_PLANE_RESTART_MAX: Duration = Duration::from_secs(10);
+/// A stopping agent waits this long for the renewal that announces its restart.
+pub(crate) const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Connections to one `healthCheckNodePort`. Further ones wait.
 pub const HEALTH_CHECKS_AT_ONCE: usize = 32;
 /// Such a connection is closed after this time.

@@ -17,6 +17,7 @@ pub mod session;
 mod sysctl;
 
 mod client;
+mod detach;
 mod journal;
 pub(crate) mod lease;
 mod protocol;
@@ -32,11 +33,13 @@ mod sys;
 
 pub(crate) use cgroup::Details;
 pub use cgroup::Usage;
+pub(crate) use client::kill_peer;
 pub use client::{
     CommandResult, ContainerState, RecoveredContainer, RecoveredPod, Runtime, RuntimeConfig,
     RuntimeEvent,
 };
 pub use container::{User, UserError, lookup_user};
+pub(crate) use detach::detach;
 pub use disk_stall::DiskStall;
 pub use error::{RuntimeError, Stage, StartError};
 pub use network::{Cni, ImpairedNetwork, Impairment, Netlink, Partition, announce, hold_address};

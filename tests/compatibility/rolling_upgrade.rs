@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::support::dev::TIMEOUT;
 use crate::support::images::busybox_image;
 use crate::support::machines::{Machine, Network};
+use crate::support::visits::{self, Visitor};
 use crate::support::writer::Writer;
 use crate::support::{KONTIKI, poll, wait_for};
 
@@ -129,6 +130,17 @@ fn no_pod_restarts_and_no_acknowledged_write_is_lost() {
     wait_for("new pods", TIMEOUT, || {
         (running_pods(first).len() == PODS).then_some(())
     });
+
+    // An agent of release 0.4.0 takes DNS and Ingresses with it, so this is the next upgrade.
+    visits::deploy(&machines);
+    let visitor = Visitor::start(&machines);
+    for machine in &machines {
+        machine.stop("up");
+        machine.spawn_up(&format!("kontiki up {flags}"));
+        await_all_up(machine);
+        visitor.await_visits();
+    }
+    println!("{}", visitor.assert_none_failed());
 }
 
 fn start_cluster([first, others @ ..]: &[Machine; 3], flags: &str) {

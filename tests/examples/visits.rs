@@ -1,13 +1,10 @@
 //! Runs the commands of `docs/guide/application.md` on three machines.
 
-use std::path::Path;
-
 use crate::support::dev::TIMEOUT;
-use crate::support::images::{busybox_image, image_of};
-use crate::support::machines::{KUBECONFIG, Machine, Network};
-use crate::support::{await_eq, client, text, wait_for};
+use crate::support::machines::{Machine, Network};
+use crate::support::visits::{commands, deploy};
+use crate::support::{await_eq, text, wait_for};
 
-const GUIDE: &str = include_str!("../../docs/guide/application.md");
 const NAMES: [&str; 3] = ["first", "second", "third"];
 
 #[test]
@@ -15,11 +12,9 @@ fn the_count_survives_a_new_database_pod_and_a_drain() {
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();
     let machines = NAMES.map(|name| Machine::boot(&mut network, dir.path(), name));
-    start_cluster(&machines, dir.path());
+    start_cluster(&machines);
 
     let first = &machines[0];
-    let examples = std::fs::canonicalize("examples").unwrap();
-    first.succeed(&format!("ln -s '{}' examples", examples.display()));
 
     let mut last_count = 0;
     let mut visit_each_node = || {
@@ -30,7 +25,7 @@ fn the_count_survives_a_new_database_pod_and_a_drain() {
         }
     };
 
-    first.succeed(&commands("Deploy"));
+    deploy(&machines);
     visit_each_node();
 
     first.succeed(&commands("Restart the database"));
@@ -57,18 +52,9 @@ fn the_count_survives_a_new_database_pod_and_a_drain() {
     await_eq(|| first.kubectl("get pods,pv -o name"), "");
 }
 
-fn start_cluster(machines: &[Machine; 3], dir: &Path) {
-    let redis = image_of(
-        dir,
-        &["redis:7.2"],
-        &[("redis-server", client("redis-check-rdb"))],
-    );
+fn start_cluster(machines: &[Machine; 3]) {
     // The timers allow for the load of other tests.
-    let flags = format!(
-        "--image redis:7.2={} --image busybox:1.37={} --heartbeat-interval 100 --election-timeout 2000",
-        redis.display(),
-        busybox_image(dir).display()
-    );
+    let flags = "--heartbeat-interval 100 --election-timeout 2000";
 
     let first = &machines[0];
     first.spawn_up(&format!("kontiki up --node-grace 300 {flags}"));
@@ -81,17 +67,8 @@ fn start_cluster(machines: &[Machine; 3], dir: &Path) {
     }
 }
 
-/// The first block of commands below a heading of the guide, as a script.
-fn commands(heading: &str) -> String {
-    let (_, section) = GUIDE.split_once(&format!("## {heading}\n")).expect(heading);
-    let (_, rest) = section.split_once("```sh\n").unwrap();
-    let (block, _) = rest.split_once("```").unwrap();
-
-    format!("set -eu; export KUBECONFIG={KUBECONFIG}\n{block}")
-}
-
 /// Returns the page's count. A node may not know the latest endpoints yet.
-fn visit(visitor: &Machine, node: &Machine) -> u32 {
+pub(super) fn visit(visitor: &Machine, node: &Machine) -> u32 {
     let script = format!("ADDRESS={}; {}", node.address, commands("Visit"));
 
     wait_for(&format!("the page at {}", node.address), TIMEOUT, || {

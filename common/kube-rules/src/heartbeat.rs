@@ -32,6 +32,9 @@ impl Pace {
         interval_s: STEPS[STEPS.len() - 1].0,
     };
 
+    /// What an agent states when it is stopped, so that its node stays ready through a restart.
+    pub const RESTARTING: Self = Self { interval_s: 3 };
+
     /// Reads a header or an annotation. Its author cannot ask for more than [`Self::SLOWEST`].
     pub fn parse(text: &str) -> Option<Self> {
         let interval_s = text.parse::<u8>().ok()?;

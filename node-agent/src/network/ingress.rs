@@ -8,19 +8,19 @@
 
 mod affinity;
 mod aliases;
-mod certificates;
+pub(crate) mod certificates;
 pub(crate) mod driver;
 mod endpoints;
 mod external_auth;
 mod forwarding;
-mod gateway;
+pub(crate) mod gateway;
 mod host;
 pub(crate) mod passwords;
 pub(crate) mod path;
 pub(crate) mod request_lines;
-mod server;
+pub(crate) mod server;
 pub(crate) mod table;
-mod trusted;
+pub(crate) mod trusted;
 mod visit;
 
 use std::time::Duration;

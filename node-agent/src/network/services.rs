@@ -8,7 +8,7 @@
 pub(crate) mod conntrack;
 pub(crate) mod driver;
 mod endpoints;
-mod health_ports;
+pub(crate) mod health_ports;
 pub mod host_ports;
 pub mod kernel;
 mod load_balancer;
@@ -22,10 +22,12 @@ pub mod table;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use serde::{Deserialize, Serialize};
+
 pub(crate) use endpoints::is_private;
 
 /// Namespace and name of a Service.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ServiceName {
     pub namespace: String,
     pub name: String,

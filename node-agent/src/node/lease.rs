@@ -12,6 +12,7 @@
     reason = "reads the clock, draws jitter and starts a task"
 )]
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::coordination::v1::Lease;
@@ -35,7 +36,7 @@ use crate::client::recorder::{Note, Recorder};
 use crate::config::AgentConfig;
 use crate::limits::{
     API_RESPONSE_TIMEOUT, API_RETRY_FIRST, LEASE_RESPONSE_TIMEOUT, LEASE_RESPONSE_TIMEOUT_MAX,
-    LEASE_RESPONSE_TIMEOUT_MIN,
+    LEASE_RESPONSE_TIMEOUT_MIN, RESTART_NOTICE_TIMEOUT,
 };
 use crate::runtime::lease::FencedPod;
 use crate::runtime::{Runtime, lease};
@@ -78,14 +79,23 @@ impl NodeLease {
     }
 
     /// Renews the lease periodically. Never returns.
-    pub(crate) async fn keep(self) {
+    pub(crate) async fn keep(self: Arc<Self>) {
         // Dropping the set stops the renewals together with the agent.
         let mut task = JoinSet::new();
         task.spawn(self.renew_forever());
         task.join_all().await;
     }
 
-    async fn renew_forever(self) {
+    /// Asks the cluster to wait for the next agent. Durations that the user has chosen stay.
+    pub(crate) async fn announce_restart(&self) {
+        if self.follows_pace {
+            let renewing = self.renew(Pace::RESTARTING, RESTART_NOTICE_TIMEOUT / 2);
+            // If no server answers, none judges the node either.
+            let _ = tokio::time::timeout(RESTART_NOTICE_TIMEOUT, renewing).await;
+        }
+    }
+
+    async fn renew_forever(self: Arc<Self>) {
         let mut wait = self.renew_interval;
         let mut timeout = LEASE_RESPONSE_TIMEOUT;
         let mut pacer = Pacer::default();

@@ -26,6 +26,7 @@ use self::connection::{CallError, Connection};
 use self::empty_sandbox::EmptySandbox;
 pub use self::session::CommandResult;
 pub(super) use self::session::SessionHandle;
+pub(crate) use self::spawn::kill_peer;
 use self::spawn::{ShimProcess, ShimProgram};
 use super::cgroup::{self, CgroupDriver};
 use super::error::{RuntimeError, Stage, StartError};
@@ -183,6 +184,12 @@ impl Runtime {
         let warnings = self.inner.network.set_up(ranges)?;
         self.inner.warn(warnings);
         Ok(())
+    }
+
+    /// The path by which this process can execute the shims' copy of the program.
+    pub(crate) async fn sealed_program(&self) -> io::Result<String> {
+        let inner = self.inner.clone();
+        crate::io::spawn_blocking(move || inner.program.sealed_path()).await?
     }
 
     pub(crate) fn network(&self) -> &NodeNetwork {

@@ -1,6 +1,7 @@
 //! `kontiki node-agent`: runs pods on this Linux machine.
 
 mod credentials;
+pub mod data_plane;
 pub mod footprint;
 mod front;
 mod serving;
@@ -348,6 +349,8 @@ impl Arguments {
         let mut config = AgentConfig::new(node_name, &self.data_dir, &self.run_dir, cluster);
         config.version = crate::version::VERSION;
         config.cgroup_parent.clone_from(&self.cgroup_parent);
+        config.data_plane_arguments =
+            (!self.remove_pods_at_exit).then(|| data_plane::arguments(&self.log_level));
         config.listen = self.listen.unwrap_or(SocketAddr::new(address, PORT));
         config.address = address;
         config.address_for_pods = self.address_for_pods;

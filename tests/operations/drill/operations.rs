@@ -7,7 +7,8 @@ use rand::Rng as _;
 
 use super::accidents::found_by_mistake;
 use super::advice::Advice;
-use super::lab::{Backup, Lab, NAMES, others};
+use super::lab::{Backup, Lab, NAMES, note, others};
+use crate::support::visits::{self, Visitor};
 
 pub fn upgrade(lab: &mut Lab, program: &Path) {
     for at in 0..NAMES.len() {
@@ -16,6 +17,22 @@ pub fn upgrade(lab: &mut Lab, program: &Path) {
         lab.boot(at);
         lab.await_server(at);
     }
+}
+
+/// Each machine in turn. `examples/visits` must not notice.
+pub fn restart_all(lab: &mut Lab, at: usize) {
+    visits::deploy(&lab.machines);
+    let visitor = Visitor::start(&lab.machines);
+
+    for each in others(at).into_iter().chain([at]) {
+        lab.machines[each].stop("up");
+        lab.boot(each);
+        lab.await_health(each);
+        visitor.await_visits();
+    }
+    note(&visitor.assert_none_failed());
+
+    lab.machines[0].succeed(&visits::commands("Remove"));
 }
 
 pub fn back_up(lab: &mut Lab, at: usize) {

@@ -30,6 +30,7 @@ const STEPS: &[Step] = &[
     step("swapped-addresses", FOUNDER, Nothing, accidents::swap_addresses),
 
     step("backup", FOUNDER, Everything, operations::back_up),
+    step("rolling-restart", Leader, Everything, operations::restart_all),
     step("restore", FOUNDER, Nothing, operations::restore),
     step("recover", FOUNDER, Nothing, operations::recover),
     step("remove", FOUNDER, Everything, operations::remove),

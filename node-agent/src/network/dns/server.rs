@@ -7,7 +7,8 @@
 #![allow(clippy::disallowed_methods, reason = "spawns tasks and reads files")]
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::unconstrained;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::forwarder::Forwarder;
 use super::message::{Code, Data, Name, Query, Record, Sections, UpstreamAnswer, refusal};
@@ -27,6 +29,7 @@ use crate::limits::{
     DNS_CACHE_TTL_MAX_S, DNS_CONNECTIONS_MAX, DNS_CONNECTIONS_PER_CLIENT_MAX, DNS_IDLE_TIMEOUT,
     DNS_MESSAGE_BYTES_MAX, DNS_SERVER_TIMEOUT,
 };
+use crate::network::desired::{self, Desired, Job, Port, Socket};
 use crate::network::services::Backend;
 use crate::network::services::driver::Services;
 use crate::spec::name_resolution::is_only_local;
@@ -36,30 +39,26 @@ const PORT: u16 = 53;
 /// Sockets that do not answer yet.
 #[derive(Debug)]
 pub(crate) struct DnsListener {
-    datagrams: Arc<UdpSocket>,
-    streams: TcpListener,
+    datagrams: Socket,
+    streams: Socket,
     address: IpAddr,
 }
 
 impl DnsListener {
     /// Listens on port 53, or if another program has it, on a free one: the Service rules DNAT to either.
-    pub(crate) async fn bind(address: IpAddr) -> io::Result<Self> {
-        let datagrams = match UdpSocket::bind((address, PORT)).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                UdpSocket::bind((address, 0)).await?
-            }
-            result => result?,
-        };
-        let streams = match TcpListener::bind((address, PORT)).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                TcpListener::bind((address, 0)).await?
-            }
-            result => result?,
+    pub(crate) fn bind(address: IpAddr, desired: &Desired) -> io::Result<Self> {
+        let socket = |port: Port, listen: fn(SocketAddr) -> io::Result<OwnedFd>| {
+            desired.socket(&port, || match listen((address, PORT).into()) {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                    listen((address, 0).into())
+                }
+                result => result,
+            })
         };
 
         Ok(Self {
-            datagrams: Arc::new(datagrams),
-            streams,
+            datagrams: socket(Port::DnsOverUdp(address), desired::listen_for_udp)?,
+            streams: socket(Port::DnsOverTcp(address), desired::listen_for_tcp)?,
             address,
         })
     }
@@ -71,38 +70,31 @@ impl DnsListener {
             port,
         };
         Ok((
-            backend(self.datagrams.local_addr()?.port()),
-            backend(self.streams.local_addr()?.port()),
+            backend(desired::local_address(&self.datagrams)?.port()),
+            backend(desired::local_address(&self.streams)?.port()),
         ))
     }
 
-    /// Answers queries. Never returns. Those that arrive before the Services are known have to
+    /// Has the data plane answer queries. Those that arrive before the Services are known have to
     /// wait.
-    pub(crate) async fn serve(
-        self,
-        services: Arc<Services>,
-        domain: &str,
-        resolv_conf: Option<&Path>,
-    ) {
+    pub(crate) async fn serve(self, services: &Services, desired: &Desired) {
         services.complete().await;
-        let resolv_conf = resolv_conf
-            .unwrap_or(Path::new(machine::RESOLV_CONF))
-            .to_owned();
-        let forwarder = Forwarder::new(resolv_conf, PORT);
-        let resolver = Arc::new(Resolver {
-            services,
-            zone: Zone::new(domain),
-            forwarder,
-        });
-
-        tokio::join!(
-            serve_datagrams(self.datagrams, resolver.clone()),
-            serve_streams(self.streams, resolver)
+        desired.serve(
+            Port::DnsOverUdp(self.address),
+            Job::DnsOverUdp,
+            Some(self.datagrams),
+        );
+        desired.serve(
+            Port::DnsOverTcp(self.address),
+            Job::DnsOverTcp,
+            Some(self.streams),
         );
     }
 }
 
-async fn serve_datagrams(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
+/// Never returns.
+pub(crate) async fn serve_datagrams(socket: UdpSocket, resolver: Arc<Resolver>) {
+    let socket = Arc::new(socket);
     let mut buffer = [0; DNS_MESSAGE_BYTES_MAX];
     loop {
         // Errors are about earlier answers, whose clients are gone.
@@ -122,7 +114,12 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
     }
 }
 
-async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
+/// Never returns. Connections end at `closing`.
+pub(crate) async fn serve_streams(
+    listener: TcpListener,
+    resolver: Arc<Resolver>,
+    closing: CancellationToken,
+) {
     let connections = Arc::new(Semaphore::new(DNS_CONNECTIONS_MAX));
     let clients = Semaphores::default();
     loop {
@@ -150,7 +147,7 @@ async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
         };
 
         let resolver = resolver.clone();
-        tokio::spawn(async move {
+        tokio::spawn(closing.clone().run_until_cancelled_owned(async move {
             while let Ok(Ok(query)) = timeout(DNS_IDLE_TIMEOUT, receive(&mut stream)).await {
                 let Some(answer) = resolver.answer(&query, Transport::Stream).await else {
                     break;
@@ -163,17 +160,26 @@ async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
                 }
             }
             drop((share, permit));
-        });
+        }));
     }
 }
 
-struct Resolver {
+pub(crate) struct Resolver {
     services: Arc<Services>,
     zone: Zone,
     forwarder: Forwarder,
 }
 
 impl Resolver {
+    pub(crate) fn new(services: Arc<Services>, domain: &str, resolv_conf: Option<&Path>) -> Self {
+        let resolv_conf = resolv_conf.unwrap_or(Path::new(machine::RESOLV_CONF));
+        Self {
+            services,
+            zone: Zone::new(domain),
+            forwarder: Forwarder::new(resolv_conf.to_owned(), PORT),
+        }
+    }
+
     /// `None` if the message deserves no answer.
     async fn answer(&self, bytes: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let query = match Query::parse(bytes) {
@@ -309,7 +315,11 @@ mod tests {
             zone: Zone::new("cluster.local"),
             forwarder: Forwarder::new(PathBuf::new(), server.port()),
         };
-        tokio::spawn(serve_streams(listener, Arc::new(resolver)));
+        tokio::spawn(serve_streams(
+            listener,
+            Arc::new(resolver),
+            CancellationToken::new(),
+        ));
 
         let ask_from = async |host: u8| {
             let socket = TcpSocket::new_v4().unwrap();

@@ -206,7 +206,7 @@ impl Zone {
                 return BTreeSet::from([base()]);
             }
 
-            let mut endpoints = entry.slices.values().flat_map(ready_endpoints);
+            let mut endpoints = entry.slices().flat_map(ready_endpoints);
             if let Some((endpoint, _)) = endpoints.find(|(_, found)| *found == address) {
                 let names = if endpoint.hostname.is_some() {
                     &mut named
@@ -287,8 +287,7 @@ impl Answerer<'_> {
             true => {
                 let endpoints = self
                     .entry
-                    .slices
-                    .values()
+                    .slices()
                     .flat_map(|slice| endpoints_called(slice, host));
                 endpoints.map(|(_, address)| address).collect()
             }
@@ -313,7 +312,7 @@ impl Answerer<'_> {
             let names: HashSet<&str> = wanted
                 .map(|port| port.name.as_deref().unwrap_or_default())
                 .collect();
-            for slice in self.entry.slices.values() {
+            for slice in self.entry.slices() {
                 let ports = slice.ports.iter().flatten();
                 let ports =
                     ports.filter(|port| names.contains(port.name.as_deref().unwrap_or_default()));

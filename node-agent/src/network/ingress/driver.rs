@@ -24,19 +24,18 @@ use kube::runtime::watcher;
 use kube::{Client, Resource, ResourceExt as _};
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use self::secrets::{SecretPoller, Secrets};
 use self::sockets::Sockets;
-use super::certificates::{Certificates, parse, secret_names};
-use super::passwords::Passwords;
-use super::server::{Ingresses, Proxy, Rules, fallback_certificate, tls};
+use super::certificates::{parse, secret_names};
 use super::table::Table;
-use super::trusted::TrustedProxies;
 use crate::client::recorder::Recorder;
 use crate::client::watch::{Events, Kind, watch_all};
 use crate::config::AgentConfig;
 use crate::limits::SERVICE_EVENTS_AT_ONCE;
+use crate::network::desired::{Desired, Group, Name};
 use crate::network::problems::{Problem, Problems};
 use crate::network::services::driver::Services;
 use crate::supervision::{Panic, build_without_culprits, essential};
@@ -61,100 +60,59 @@ impl Served {
     }
 }
 
-/// Returns only if the proxy is switched off or cannot work.
+/// Returns only if the proxy is switched off. `starting` is dropped once the data plane has been
+/// given all that it needs.
 pub(crate) async fn serve(
     client: Client,
     config: &AgentConfig,
     node: &Node,
-    services: Arc<Services>,
+    services: &Services,
+    desired: &Desired,
     recorder: Recorder,
-    is_enabled: bool,
+    starting: Option<TaskTrackerToken>,
 ) {
-    if !is_enabled || config.ingress_http.or(config.ingress_https).is_none() {
+    let has_ports = config.ingress_http.or(config.ingress_https).is_some();
+    let Some(starting) = starting.filter(|_| has_ports) else {
         // An earlier run may have left its sockets in the Node.
         return sockets::withdraw(&client, node).await;
-    }
-
-    let fallback = match fallback_certificate() {
-        Ok(fallback) => fallback,
-        Err(error) => return tracing::error!(%error, "cannot serve Ingresses"),
     };
-
-    let served = watch::Sender::<Arc<Served>>::default();
-    let table = watch::Sender::<Arc<Table>>::default();
-    let none = Certificates::new(
-        [],
-        &HostOwners::default(),
-        &Default::default(),
-        fallback.clone(),
-    );
-    let certificates = watch::Sender::new(Arc::new(none));
-
-    let shutdown = CancellationToken::new();
-    let _ends_connections = shutdown.clone().drop_guard();
-    let users = watch::Sender::<Passwords>::default();
-    let trusted = TrustedProxies(config.ingress_trusted_proxies.clone());
-    let ingresses = Ingresses::new(
-        table.subscribe(),
-        users.subscribe(),
-        trusted,
-        &config.cluster_domain,
-    );
-    let proxy = Proxy::new(
-        Rules::Ingresses(Box::new(ingresses)),
-        services.clone(),
-        shutdown,
-    );
-    let sockets = Sockets::new(
-        client.clone(),
-        config,
-        proxy,
-        tls(certificates.subscribe()),
-        recorder.clone(),
-    );
 
     // Earlier, requests would get an error, and the proxy could take the port of a load balancer.
     services.ports_are_held().await;
+
+    let served = watch::Sender::<Arc<Served>>::default();
+    let fetching = TaskTracker::new();
+    let poller = |group| SecretPoller::new(client.clone(), desired, group, fetching.token());
+    let problems = || Problems::new(recorder.clone());
+    let certificates =
+        keep_certificates(poller(Group::Certificates), served.subscribe(), problems());
+    let passwords = passwords::keep(poller(Group::Passwords), served.subscribe(), problems());
+
+    let sockets = Sockets::new(client.clone(), config, desired, recorder.clone());
+    let opening = async {
+        // A client of a restarted agent must get neither the fallback certificate nor a refusal.
+        fetching.close();
+        fetching.wait().await;
+        sockets.keep_open(served.subscribe(), starting).await;
+    };
+
+    let following = follow(client.clone(), &served, desired, problems());
     tokio::join!(
-        essential(
-            "Ingresses",
-            follow(
-                client.clone(),
-                &served,
-                &table,
-                Problems::new(recorder.clone())
-            )
-        ),
-        keep_certificates(
-            client.clone(),
-            served.subscribe(),
-            certificates,
-            fallback,
-            Problems::new(recorder.clone())
-        ),
-        passwords::keep(client, served.subscribe(), users, Problems::new(recorder)),
-        sockets.keep_open(served.subscribe()),
+        essential("Ingresses", following),
+        certificates,
+        passwords,
+        opening
     );
 }
 
 /// Never returns.
 async fn keep_certificates(
-    client: Client,
+    poller: SecretPoller<'_>,
     served: watch::Receiver<Arc<Served>>,
-    published: watch::Sender<Arc<Certificates>>,
-    fallback: Arc<CertifiedKey>,
     mut problems: Problems,
 ) {
     let names = |served: &Served| secret_names(served.ingresses.iter().map(|ingress| &**ingress));
-    let publish = |served: &Served, secrets: &Secrets<CertifiedKey>| {
-        let ingresses = served.ingresses.iter().map(|ingress| &**ingress);
-        published.send_replace(Arc::new(Certificates::new(
-            ingresses,
-            &served.owners,
-            &secrets.known,
-            fallback.clone(),
-        )));
-
+    let report = |served: &Served, secrets: &Secrets<CertifiedKey>| {
         served.report(&mut problems, |ingress| {
             let unusable = secret_names([ingress]).into_iter().filter_map(|name| {
                 // An absent one is normal: an issuer such as cert-manager creates it later.
@@ -169,15 +127,13 @@ async fn keep_certificates(
             unusable.collect()
         });
     };
-    SecretPoller::new(client, parse)
-        .keep(served, names, publish)
-        .await;
+    poller.keep(served, names, parse, report).await;
 }
 
 async fn follow(
     client: Client,
     served: &watch::Sender<Arc<Served>>,
-    table: &watch::Sender<Arc<Table>>,
+    desired: &Desired,
     mut problems: Problems,
 ) {
     let (ingresses, ingress_changes) =
@@ -194,8 +150,8 @@ async fn follow(
             continue;
         }
 
-        let classes = classes.state();
-        let classes = || classes.iter().map(|class| &**class);
+        let all_classes = classes.state();
+        let classes = || all_classes.iter().map(|class| &**class);
         let own_classes = OwnClasses::of(classes());
         let own: Vec<_> = ingresses
             .state()
@@ -206,18 +162,17 @@ async fn follow(
         let build = |ingresses: &[Arc<Ingress>]| {
             let all = ingresses.iter().map(|ingress| &**ingress);
             let owners = HostOwners::new(all.clone(), shared_hosts(classes()));
-            (
-                Table::new(all, &owners),
-                Served {
-                    ingresses: ingresses.to_vec(),
-                    owners,
-                },
-            )
+            // An Ingress that causes a panic must never reach the data plane.
+            drop(Table::new(all, &owners));
+            Served {
+                ingresses: ingresses.to_vec(),
+                owners,
+            }
         };
         let report = |ingress: &Arc<Ingress>, panic: Panic| {
             problems.set(&ingress.object_ref(&()), vec![panic.into()])
         };
-        let (rules, now) = build_without_culprits(&own, build, report);
+        let now = build_without_culprits(&own, build, report);
 
         for ingress in &now.ingresses {
             problems.set(&ingress.object_ref(&()), problems_of(ingress, &now.owners));
@@ -228,9 +183,15 @@ async fn follow(
             .collect();
         problems.retain(|uid| uids.contains(uid));
 
-        table.send_replace(Arc::new(rules));
+        desired.set(Group::IngressClasses, all_classes.iter().map(with_name));
+        desired.set(Group::Ingresses, now.ingresses.iter().map(with_name));
         served.send_replace(Arc::new(now));
     }
+}
+
+fn with_name<K: Resource>(object: &Arc<K>) -> (Name, Arc<K>) {
+    let namespace = object.namespace().unwrap_or_default();
+    ((namespace, object.name_any()), object.clone())
 }
 
 fn problems_of(ingress: &Ingress, owners: &HostOwners) -> Vec<Problem> {

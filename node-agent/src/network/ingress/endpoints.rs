@@ -59,7 +59,7 @@ pub(crate) fn endpoints(
         return Err("the Service has no such port");
     };
 
-    let backends = ready_backends(name, port, entry.slices.values());
+    let backends = ready_backends(name, port, entry.slices());
     let mut addresses: Vec<SocketAddr> = backends
         .into_iter()
         .map(|backend| SocketAddr::new(backend.address, backend.port))

@@ -9,6 +9,7 @@
 )]
 
 mod backends;
+mod connections;
 mod escaping;
 mod hashing;
 mod ingresses;
@@ -40,9 +41,10 @@ use super::certificates::Certificates;
 use super::forwarding::Client;
 use super::gateway::GatewayPort;
 use crate::limits::{
-    CLOSE_LINGER, INGRESS_FIRST_REQUEST_TIMEOUT, INGRESS_HEADER_BYTES_MAX, INGRESS_IDLE_TIMEOUT,
-    INGRESS_KEEP_ALIVE, TLS_HANDSHAKE_TIMEOUT,
+    CLOSE_LINGER, DATA_PLANE_DRAIN_MAX, INGRESS_FIRST_REQUEST_TIMEOUT, INGRESS_HEADER_BYTES_MAX,
+    INGRESS_IDLE_TIMEOUT, INGRESS_KEEP_ALIVE, TLS_HANDSHAKE_TIMEOUT,
 };
+pub(crate) use connections::Connections;
 use escaping::Escaping;
 pub(crate) use ingresses::Ingresses;
 pub(crate) use proxy::{Proxy, Rules};
@@ -110,7 +112,7 @@ pub(crate) async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, proxy
         let (stream, peer, permit) = accepted.await;
 
         let address = peer.ip().to_canonical();
-        tokio::spawn(connection(
+        proxy.connections.tasks.spawn(connection(
             stream,
             address,
             tls.clone(),
@@ -178,16 +180,23 @@ async fn requests(stream: Box<dyn Io>, client: Client, proxy: Arc<Proxy>, permit
     let stream = account.below_http(Escaping::new(stream));
     let connection = Connection::new(&builder, stream, account.above_http(service));
     let shut_down = Connection::graceful_shutdown;
-    if let Err(error) = permit
-        .drive_by(
-            connection,
-            shut_down,
-            TIMEOUTS,
-            proxy.shutdown.clone(),
-            CLOSE_LINGER,
-        )
-        .await
-    {
-        tracing::debug!(%error, "a connection to the Ingress proxy failed");
+    let draining = proxy.connections.draining.clone();
+    let serving = permit.drive_by(
+        connection,
+        shut_down,
+        TIMEOUTS,
+        draining,
+        DATA_PLANE_DRAIN_MAX,
+    );
+    let cut = async {
+        proxy.connections.closing.cancelled().await;
+        tokio::time::sleep(CLOSE_LINGER).await;
+    };
+
+    tokio::select! {
+        served = serving => if let Err(error) = served {
+            tracing::debug!(%error, "a connection to the Ingress proxy failed");
+        },
+        () = cut => {}
     }
 }

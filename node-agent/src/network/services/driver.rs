@@ -14,11 +14,12 @@ use tokio::sync::{mpsc, watch};
 use super::ServiceName;
 use super::host_ports::PodPorts;
 use super::machines::Nodes;
-use super::objects::Objects;
+use super::objects::{Entry, Objects};
 use super::router::Router;
 use super::routes::GatewayPorts;
 use crate::client::watch::{watch_all, watch_node};
 use crate::limits::{SERVICE_EVENTS_AT_ONCE, SERVICE_RULES_RETRY};
+use crate::network::desired::{Desired, Group};
 use crate::network::host::Damage;
 
 /// The cluster's Services, shared by all who need them.
@@ -78,8 +79,13 @@ impl Services {
         inspect(&self.objects.read())
     }
 
+    /// For the data plane's copy.
+    pub(crate) fn edit(&self, name: ServiceName, change: impl FnOnce(&mut Entry)) {
+        self.objects.write().edit(name, change);
+    }
+
     /// Applies changes and returns the Services that they concern.
-    fn apply(&self, changes: Vec<Change>) -> BTreeSet<ServiceName> {
+    fn apply(&self, changes: Vec<Change>, desired: &Desired) -> BTreeSet<ServiceName> {
         let mut changed = BTreeSet::new();
         let mut listed = *self.listed.borrow();
         let mut objects = self.objects.write();
@@ -94,6 +100,11 @@ impl Services {
                     objects.apply_slice(*event, &mut changed);
                 }
             }
+        }
+
+        // Before the lists count as complete, which starts the servers that need them.
+        for name in &changed {
+            pass_on(name, objects.get(name), desired);
         }
 
         drop(objects);
@@ -119,6 +130,7 @@ impl Services {
         );
         let mut events = std::pin::pin!(events.ready_chunks(SERVICE_EVENTS_AT_ONCE));
         let mut gateways = self.gateways.subscribe();
+        router.set_gateways(gateways.borrow().clone());
 
         let mut nodes = Nodes::default();
         let mut knows_pods = false;
@@ -127,7 +139,7 @@ impl Services {
                 Some(events) = events.next() => {
                     let log = |error: &watcher::Error| tracing::debug!(%error, "restarting the watch on services");
                     let changes = events.into_iter().filter_map(|event| event.inspect_err(log).ok()).collect();
-                    let changed = self.apply(changes);
+                    let changed = self.apply(changes, router.desired());
                     if self.read(|objects| changed.iter().any(|name| has_external_ips(objects, name))) {
                         nodes.watch(&client);
                     }
@@ -141,7 +153,7 @@ impl Services {
                 Some(node) = node.next() => router.set_node(&node),
                 _ = gateways.changed() => router.set_gateways(gateways.borrow().clone()),
                 () = nodes.changed() => {}
-                () = tokio::time::sleep(SERVICE_RULES_RETRY), if !router.is_current() => {}
+                () = tokio::time::sleep(SERVICE_RULES_RETRY), if router.must_retry() => {}
             }
 
             let listed = *self.listed.borrow();
@@ -160,6 +172,21 @@ impl Services {
             router.write(changes).await;
         }
     }
+}
+
+fn pass_on(name: &ServiceName, entry: Option<&Entry>, desired: &Desired) {
+    let in_namespace = |object: &String| (name.namespace.clone(), object.clone());
+    let service = entry.and_then(|entry| entry.service.clone());
+    let slices = entry.into_iter().flat_map(|entry| &entry.slices);
+
+    desired.set(
+        Group::Service(name.clone()),
+        service.map(|service| (in_namespace(&name.name), service)),
+    );
+    desired.set(
+        Group::Slices(name.clone()),
+        slices.map(|(name, slice)| (in_namespace(name), slice.clone())),
+    );
 }
 
 fn has_external_ips(objects: &Objects, name: &ServiceName) -> bool {

@@ -10,43 +10,68 @@ use std::sync::Arc;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::sync::Semaphore;
 
 use super::ServiceName;
 use crate::limits::{HEALTH_CHECK_TIMEOUT, HEALTH_CHECKS_AT_ONCE, SERVICE_RULES_RETRY};
-use crate::supervision::essential;
+use crate::network::desired::{Desired, Job, Port, listen_for_tcp};
+
+/// The port, and the number of local endpoints.
+type Health = (u16, usize);
 
 #[derive(Debug, Default)]
-pub(crate) struct HealthPorts(BTreeMap<ServiceName, Open>);
-
-#[derive(Debug)]
-struct Open {
-    port: u16,
-    response: watch::Sender<String>,
-    _serving: AbortOnDropHandle<()>,
+pub(super) struct HealthPorts {
+    open: BTreeMap<ServiceName, Health>,
+    /// Another program has their port.
+    failed: BTreeMap<ServiceName, Health>,
 }
 
 impl HealthPorts {
-    /// `health` is the port and the number of local endpoints.
-    pub(crate) fn set(&mut self, name: &ServiceName, health: Option<(u16, usize)>) {
-        let old = self.0.remove(name);
-        let Some((port, endpoints)) = health else {
+    pub(super) fn set(&mut self, name: &ServiceName, health: Option<Health>, desired: &Desired) {
+        if health.is_some() && self.open.get(name) == health.as_ref() {
+            return;
+        }
+
+        let had_failed = self.failed.remove(name).is_some();
+        if let Some((port, _)) = self.open.remove(name) {
+            // If the port stays the same, it gets its socket back.
+            desired.close(&Port::HealthCheck(name.clone(), port));
+        }
+        let Some(health @ (port, _)) = health else {
             return;
         };
 
-        let open = old.filter(|open| open.port == port).unwrap_or_else(|| {
-            let (response, current) = watch::channel(response(name, endpoints));
-            let serving = tokio::spawn(essential("health checks", keep_serving(port, current)));
-            Open {
-                port,
-                response,
-                _serving: AbortOnDropHandle::new(serving),
+        match open(name, health, desired) {
+            Ok(()) => self.open.insert(name.clone(), health),
+            Err(error) => {
+                if !had_failed {
+                    tracing::warn!(%error, port, "cannot answer the health checks of a load balancer, retrying");
+                }
+                self.failed.insert(name.clone(), health)
             }
-        });
-        open.response.send_replace(response(name, endpoints));
-        self.0.insert(name.clone(), open);
+        };
     }
+
+    pub(super) fn have_failed(&self) -> bool {
+        !self.failed.is_empty()
+    }
+
+    pub(super) fn retry(&mut self, desired: &Desired) {
+        for (name, health) in self.failed.clone() {
+            self.set(&name, Some(health), desired);
+        }
+    }
+}
+
+fn open(name: &ServiceName, (number, endpoints): Health, desired: &Desired) -> io::Result<()> {
+    let port = Port::HealthCheck(name.clone(), number);
+    let socket = desired.socket(&port, || {
+        listen_for_tcp((Ipv4Addr::UNSPECIFIED, number).into())
+    })?;
+
+    let response = response(name, endpoints);
+    desired.serve(port, Job::HealthCheck { response }, Some(socket));
+    Ok(())
 }
 
 /// The same as kube-proxy's.
@@ -67,28 +92,22 @@ fn response(ServiceName { namespace, name }: &ServiceName, endpoints: usize) -> 
     format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}")
 }
 
-async fn keep_serving(port: u16, response: watch::Receiver<String>) {
-    loop {
-        let Err(error) = serve(port, &response).await;
-        tracing::warn!(%error, port, "cannot answer the health checks of a load balancer, retrying");
-        tokio::time::sleep(SERVICE_RULES_RETRY).await;
-    }
-}
-
-async fn serve(
-    port: u16,
-    response: &watch::Receiver<String>,
-) -> io::Result<std::convert::Infallible> {
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
+/// Never returns.
+pub(crate) async fn serve(listener: TcpListener, response: String) {
     let permits = Arc::new(Semaphore::new(HEALTH_CHECKS_AT_ONCE));
     loop {
         let permit = permits.clone().acquire_owned().await;
-        let (stream, _) = listener.accept().await?;
-        let answering = tokio::time::timeout(
-            HEALTH_CHECK_TIMEOUT,
-            answer(stream, response.borrow().clone()),
-        );
-        tokio::spawn(async move { drop((answering.await, permit)) });
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                let answering = answer(stream, response.clone());
+                let answering = tokio::time::timeout(HEALTH_CHECK_TIMEOUT, answering);
+                tokio::spawn(async move { drop((answering.await, permit)) });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept the health check of a load balancer");
+                tokio::time::sleep(SERVICE_RULES_RETRY).await;
+            }
+        }
     }
 }
 

@@ -71,8 +71,7 @@ pub(crate) fn health(entry: &Entry, node: &str) -> Option<(u16, usize)> {
 
     let count = |family: Family| {
         let slices = entry
-            .slices
-            .values()
+            .slices()
             .filter(|slice| slice.address_type == family.name());
         let endpoints = slices.flat_map(|slice| slice.endpoints.iter().flatten());
         let local = endpoints.filter(|endpoint| endpoint.node_name.as_deref() == Some(node));

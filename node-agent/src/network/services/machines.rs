@@ -90,7 +90,7 @@ pub(super) fn servers(objects: &Objects) -> BTreeSet<SocketAddr> {
     });
 
     let mut servers = BTreeSet::new();
-    for slice in entry.iter().flat_map(|entry| entry.slices.values()) {
+    for slice in entry.iter().flat_map(|entry| entry.slices()) {
         let Some(port) = slice
             .ports
             .iter()

@@ -45,7 +45,13 @@ type Name = (String, String);
 pub(crate) struct Entry {
     pub service: Option<Arc<Service>>,
     /// By name.
-    pub slices: BTreeMap<String, EndpointSlice>,
+    pub slices: BTreeMap<String, Arc<EndpointSlice>>,
+}
+
+impl Entry {
+    pub(crate) fn slices(&self) -> impl Iterator<Item = &EndpointSlice> + Clone {
+        self.slices.values().map(Arc::as_ref)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -135,6 +141,12 @@ impl Objects {
         }
     }
 
+    /// For a copy, which gets no events.
+    pub(crate) fn edit(&mut self, name: ServiceName, change: impl FnOnce(&mut Entry)) {
+        change(self.entries.entry(name.clone()).or_default());
+        self.forget_if_empty(&name);
+    }
+
     fn set_service(&mut self, mut service: Service, changed: &mut BTreeSet<ServiceName>) {
         service.metadata.managed_fields = None;
         let name = service_name(name_of(&service.metadata));
@@ -170,7 +182,7 @@ impl Objects {
             .entry(owner.clone())
             .or_default()
             .slices
-            .insert(name.1.clone(), slice);
+            .insert(name.1.clone(), Arc::new(slice));
         self.owners.insert(name, owner.clone());
         changed.insert(owner);
     }

@@ -1,6 +1,6 @@
 //! Turns changed Services and host ports into held ports, kernel rules and Events.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks and uses the disk")]
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
@@ -14,7 +14,6 @@ use kontiki_rules::load_balancer::PEER_PORT;
 use kontiki_rules::parts::Part;
 use kube::{Resource as _, ResourceExt as _};
 use parking_lot::Mutex;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::health_ports::HealthPorts;
 use super::host_ports::HostPorts;
@@ -26,11 +25,13 @@ use super::routes::{GatewayPorts, NodeView, Route, plan};
 use super::table::{Changes, Table};
 use super::{Frontend, ServiceName, load_balancer};
 use crate::client::recorder::Recorder;
-use crate::limits::SERVICE_RULES_RETRY;
+use crate::network::desired::{Desired, Job, Port};
 use crate::network::problems::{Problem, Problems};
 use crate::network::siblings::Siblings;
-use crate::runtime::announce;
-use crate::supervision::{contain, essential};
+use crate::supervision::contain;
+
+/// In the run directory. Each agent writes it before its first rules.
+pub(crate) const PORTS_FILE: &str = "ports";
 
 /// Keeps the kernel's rules.
 pub(crate) struct Router {
@@ -53,7 +54,8 @@ pub(crate) struct Router {
     has_read_record: bool,
     health_ports: HealthPorts,
     /// Addresses of load balancers for which this node answers ARP.
-    announced: BTreeMap<ServiceName, (IpAddr, AbortOnDropHandle<()>)>,
+    announced: BTreeMap<ServiceName, IpAddr>,
+    desired: Arc<Desired>,
     recorder: Recorder,
     problems: Problems,
     /// Whether the kernel has what `table` says.
@@ -77,6 +79,7 @@ impl Router {
         recorder: Recorder,
         run_dir: &Path,
         siblings: Siblings,
+        desired: Arc<Desired>,
     ) -> Self {
         let mut router = Self {
             node: view,
@@ -88,10 +91,11 @@ impl Router {
             table: Table::default(),
             rules: Arc::new(Mutex::new(rules)),
             ports: NodePorts::for_this_process(siblings),
-            record_file: run_dir.join("ports"),
+            record_file: run_dir.join(PORTS_FILE),
             has_read_record: false,
             health_ports: HealthPorts::default(),
             announced: BTreeMap::new(),
+            desired,
             problems: Problems::new(recorder.clone()),
             recorder,
             is_current: false,
@@ -104,8 +108,12 @@ impl Router {
         &self.node.name
     }
 
-    pub(super) fn is_current(&self) -> bool {
-        self.is_current
+    pub(super) fn desired(&self) -> &Desired {
+        &self.desired
+    }
+
+    pub(super) fn must_retry(&self) -> bool {
+        !self.is_current || self.health_ports.have_failed()
     }
 
     /// Another program has changed the kernel's rules.
@@ -174,6 +182,8 @@ impl Router {
             .into_iter()
             .map(|name| self.plan(objects.get(&name), name))
             .collect();
+
+        self.health_ports.retry(&self.desired);
 
         // The oldest gets a free port that several want.
         updates.sort_by_key(|update| update.routes.values().next().map(|route| route.created));
@@ -271,7 +281,7 @@ impl Router {
             self.update_load_balancer(&name, entry);
             let planned = entry
                 .zip(service)
-                .map(|(entry, of)| plan(&name, of, entry.slices.values(), &self.node));
+                .map(|(entry, of)| plan(&name, of, entry.slices(), &self.node));
             planned.unwrap_or_default()
         });
         let (routes, problems) =
@@ -291,22 +301,28 @@ impl Router {
         } else {
             entry.and_then(|entry| load_balancer::health(entry, &self.node.name))
         };
-        self.health_ports.set(name, health);
+        self.health_ports.set(name, health, &self.desired);
         if disabled.contains(Part::LoadBalancer) {
             return;
         }
 
-        let old = self.announced.remove(name);
         let service = entry.and_then(|entry| entry.service.as_deref());
-        if let Some(address) =
-            service.and_then(|service| load_balancer::announced(service, &self.node.name))
-        {
-            let spawn = || tokio::spawn(essential("ARP", keep_announcing(address)));
-            let start = || (address, AbortOnDropHandle::new(spawn()));
-            self.announced.insert(
-                name.clone(),
-                old.filter(|(old, _)| *old == address).unwrap_or_else(start),
-            );
+        let new = service.and_then(|service| load_balancer::announced(service, &self.node.name));
+        let old = match new {
+            Some(address) => self.announced.insert(name.clone(), address),
+            None => self.announced.remove(name),
+        };
+        if old == new {
+            return;
+        }
+
+        // The address may have passed to another Service.
+        if let Some(old) = old.filter(|old| !self.announced.values().any(|it| it == old)) {
+            self.desired.close(&Port::Arp(old));
+        }
+        if let Some(address) = new {
+            self.desired
+                .serve(Port::Arp(address), Job::Arp(address), None);
         }
     }
 
@@ -335,13 +351,5 @@ impl Router {
         }
         // After a failure these changes are lost, so the next write replaces the whole table.
         self.is_current = written.is_ok();
-    }
-}
-
-async fn keep_announcing(address: IpAddr) {
-    loop {
-        let Err(error) = announce(address).await;
-        tracing::warn!(%error, %address, "cannot answer ARP for a load balancer, retrying");
-        tokio::time::sleep(SERVICE_RULES_RETRY).await;
     }
 }

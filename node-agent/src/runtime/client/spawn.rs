@@ -36,6 +36,8 @@ pub(super) struct ShimProgram {
     /// Open, so that it stays the same if the file is replaced.
     file: File,
     arguments: Vec<String>,
+    /// Made when it is first needed.
+    copy: Mutex<Option<OwnedFd>>,
     /// Started with the first sandbox, and again if it has died.
     zygote: Mutex<Option<Zygote>>,
 }
@@ -62,6 +64,7 @@ impl ShimProgram {
         Ok(Self {
             file: File::open(program)?,
             arguments,
+            copy: Mutex::default(),
             zygote: Mutex::default(),
         })
     }
@@ -81,10 +84,19 @@ impl ShimProgram {
         zygote.insert(self.start_zygote()?).send(descriptors)
     }
 
+    /// The path by which this process can execute the sealed copy. Blocking.
+    pub(super) fn sealed_path(&self) -> io::Result<String> {
+        let mut copy = self.copy.lock();
+        let copy = match &mut *copy {
+            Some(copy) => copy,
+            none => none.insert(sealed_copy(&self.file)?),
+        };
+        Ok(format!("/proc/self/fd/{}", copy.as_raw_fd()))
+    }
+
     fn start_zygote(&self) -> io::Result<Zygote> {
         let (socket, other_end) = UnixStream::pair()?;
-        let copy = sealed_copy(&self.file)?;
-        let mut command = Command::new(format!("/proc/self/fd/{}", copy.as_raw_fd()));
+        let mut command = Command::new(self.sealed_path()?);
         command.arg0("kontiki").args(&self.arguments).env_clear();
         Ok(Zygote {
             process: command
@@ -162,6 +174,14 @@ impl ShimProcess {
             // Fails only if it has exited.
             let _ = rustix::process::pidfd_send_signal(pidfd.get_ref(), Signal::KILL);
         }
+    }
+}
+
+/// Kills the process at the other end of an open connection, and waits for its end.
+pub(crate) async fn kill_peer(pid: u32, timeout: Duration) {
+    if let Ok(process) = ShimProcess::open(pid) {
+        process.kill();
+        process.ended_within(timeout).await;
     }
 }
 

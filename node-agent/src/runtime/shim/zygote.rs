@@ -4,12 +4,11 @@
 //! megabytes and milliseconds for its own.
 
 use std::io;
-use std::os::fd::AsFd as _;
 
-use rustix::fs::{Mode, OFlags};
 use rustix::process::DumpableBehavior;
 
 use super::{Shim, warn};
+use crate::runtime::detach::take_agent;
 use crate::runtime::sys::{self, SingleThreaded};
 
 /// Forks shims until the agent is gone. The program must call it before it starts any thread.
@@ -25,17 +24,7 @@ fn run() -> io::Result<()> {
     // (CVE-2016-9962).
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
 
-    let agent = sys::take_stdin()?;
-    // Descriptors that the agent inherited without close-on-exec must not reach containers.
-    sys::close_all_but(agent.as_fd())?;
-    rustix::stdio::dup2_stdin(rustix::fs::open(
-        c"/dev/null",
-        OFlags::RDWR | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?)?;
-
-    rustix::process::umask(Mode::from_raw_mode(0o077));
-    let _ = rustix::thread::set_name(c"kontiki-zygote");
+    let agent = take_agent(c"kontiki-zygote")?;
     let proof = SingleThreaded::check()?;
     sys::ignore_ended_children();
 

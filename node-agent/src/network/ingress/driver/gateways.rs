@@ -3,45 +3,42 @@
 //! Each port of a Gateway gets a free port on the bridge, to which the rules of the Gateway's
 //! Service lead.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
-
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Secret;
-use kontiki_rules::gateway::{Gateway, SECRET_KEY, SECRET_NAMESPACE, SECRET_TYPE};
+use kontiki_rules::gateway::{Gateway, Listener, SECRET_KEY, SECRET_NAMESPACE, SECRET_TYPE};
 use kube::Client;
 use kube::runtime::watcher;
-use tokio::net::TcpListener;
-use tokio::sync::watch;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::mirror;
 use crate::client::watch::watch_namespace;
 use crate::limits::{INGRESS_LISTEN_RETRY, SERVICE_EVENTS_AT_ONCE};
+use crate::network::desired::{self, Desired, Job, Port};
 use crate::network::ingress::gateway::GatewayPort;
-use crate::network::ingress::server::{self, Proxy, Rules, gateway_tls};
 use crate::network::services::driver::Services;
+use crate::network::services::routes::GatewayPorts;
 use crate::network::services::{Backend, ServiceName};
-use crate::supervision::{contain, essential};
+use crate::supervision::contain;
 
-struct Open {
-    backend: Backend,
-    rules: watch::Sender<GatewayPort>,
-    _ends_connections: DropGuard,
-}
-
-/// Never returns. `address` is that of the bridge.
-pub(crate) async fn serve(client: Client, address: IpAddr, services: Arc<Services>) {
+/// Never returns. `address` is that of the bridge. `starting` is dropped once the data plane has
+/// been given the first Gateways.
+pub(crate) async fn serve(
+    client: Client,
+    address: IpAddr,
+    services: &Services,
+    desired: &Desired,
+    starting: TaskTrackerToken,
+) {
     services.complete().await;
     let config = watcher::Config::default().fields(&format!("type={SECRET_TYPE}"));
     let (secrets, changes) = mirror::<Secret>(watch_namespace(&client, SECRET_NAMESPACE, config));
     let mut changes = std::pin::pin!(changes.ready_chunks(SERVICE_EVENTS_AT_ONCE));
 
-    let mut ports = BTreeMap::<(ServiceName, u16), Open>::new();
+    let mut starting = Some(starting);
     let mut has_failed = false;
     loop {
         tokio::select! {
@@ -49,37 +46,31 @@ pub(crate) async fn serve(client: Client, address: IpAddr, services: Arc<Service
             () = tokio::time::sleep(INGRESS_LISTEN_RETRY), if has_failed => {}
         }
 
-        let mut old = std::mem::take(&mut ports);
-        has_failed = false;
-        for (key, rules) in secrets
-            .state()
+        let secrets = secrets.state();
+        let wanted = secrets
             .iter()
-            .flat_map(|secret| contain(|| read(secret)).unwrap_or_default())
-            .collect::<Vec<_>>()
-        {
-            // A listener cannot switch between HTTP and HTTPS.
-            let kept = old
-                .remove(&key)
-                .filter(|open| open.rules.borrow().is_encrypted() == rules.is_encrypted());
-            match listen(kept, address, rules, &services).await {
-                Ok(open) => drop(ports.insert(key, open)),
+            .flat_map(|secret| contain(|| read(secret)).unwrap_or_default());
+        let mut open = GatewayPorts::new();
+        has_failed = false;
+        for ((service, number), listeners) in wanted.collect::<BTreeMap<_, _>>() {
+            match listen(address, &service, number, listeners, desired) {
+                Ok(backend) => drop(open.insert((service, number), backend)),
                 Err(error) => {
-                    tracing::warn!(%error, service = %key.0, "cannot serve a Gateway, retrying");
+                    tracing::warn!(%error, %service, "cannot serve a Gateway, retrying");
                     has_failed = true;
                 }
             }
         }
 
-        services.gateways.send_replace(
-            ports
-                .iter()
-                .map(|(key, open)| (key.clone(), open.backend))
-                .collect(),
-        );
+        let old = services.gateways.send_replace(open.clone());
+        for (service, number) in old.into_keys().filter(|key| !open.contains_key(key)) {
+            desired.close(&Port::Gateway(address, service, number));
+        }
+        drop(starting.take());
     }
 }
 
-fn read(secret: &Secret) -> Vec<((ServiceName, u16), GatewayPort)> {
+fn read(secret: &Secret) -> Vec<((ServiceName, u16), Vec<Listener>)> {
     let json = secret
         .data
         .as_ref()
@@ -98,47 +89,28 @@ fn read(secret: &Secret) -> Vec<((ServiceName, u16), GatewayPort)> {
     ports
         .into_iter()
         .map(|(number, listeners)| {
-            (
-                (service.clone(), number),
-                GatewayPort::new(number, listeners),
-            )
+            // A Gateway that causes a panic must never reach the data plane.
+            drop(GatewayPort::new(number, listeners.clone()));
+            ((service.clone(), number), listeners)
         })
         .collect()
 }
 
-/// A port that is `kept` gets the new rules, and its connections go on.
-async fn listen(
-    kept: Option<Open>,
+/// A port that is open already gets the new listeners.
+fn listen(
     address: IpAddr,
-    rules: GatewayPort,
-    services: &Arc<Services>,
-) -> io::Result<Open> {
-    if let Some(open) = kept {
-        open.rules.send_replace(rules);
-        return Ok(open);
-    }
-
-    let listener = TcpListener::bind((address, 0)).await?;
+    service: &ServiceName,
+    number: u16,
+    listeners: Vec<Listener>,
+    desired: &Desired,
+) -> io::Result<Backend> {
+    let port = Port::Gateway(address, service.clone(), number);
+    let socket = desired.socket(&port, || desired::listen_for_tcp((address, 0).into()))?;
     let backend = Backend {
         address,
-        port: listener.local_addr()?.port(),
+        port: desired::local_address(&socket)?.port(),
     };
 
-    let is_encrypted = rules.is_encrypted();
-    let shutdown = CancellationToken::new();
-    let rules = watch::Sender::new(rules);
-    let tls = is_encrypted.then(|| gateway_tls(rules.subscribe()));
-    let proxy = Proxy::new(
-        Rules::Gateway(rules.subscribe()),
-        services.clone(),
-        shutdown.clone(),
-    );
-
-    let serving = essential("Gateway port", server::serve(listener, tls, proxy));
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(serving));
-    Ok(Open {
-        backend,
-        rules,
-        _ends_connections: shutdown.drop_guard(),
-    })
+    desired.serve(port, Job::Gateway { number, listeners }, Some(socket));
+    Ok(backend)
 }

@@ -4,19 +4,17 @@
 use std::sync::Arc;
 
 use kontiki_rules::ingress::{Access, BasicAuth};
-use kube::Client;
 use tokio::sync::watch;
 
 use super::Served;
 use super::secrets::{SecretPoller, Secrets};
-use crate::network::ingress::passwords::{Passwords, UserLists};
+use crate::network::ingress::passwords::UserLists;
 use crate::network::problems::{Problem, Problems};
 
 /// Never returns.
 pub(super) async fn keep(
-    client: Client,
+    poller: SecretPoller<'_>,
     served: watch::Receiver<Arc<Served>>,
-    published: watch::Sender<Passwords>,
     mut problems: Problems,
 ) {
     let names = |served: &Served| {
@@ -27,24 +25,22 @@ pub(super) async fn keep(
             .map(|auth| auth.secret)
             .collect()
     };
-    let publish = |served: &Served, secrets: &Secrets<UserLists>| {
-        published.send_replace(secrets.known.clone());
+    let report = |served: &Served, secrets: &Secrets<UserLists>| {
         served.report(&mut problems, |ingress| {
             let basic = Access::of(ingress).basic;
             Vec::from_iter(basic.and_then(|auth| problem(&auth, secrets)))
         });
     };
 
-    SecretPoller::new(client, |secret| Ok(UserLists::new(secret)))
-        .keep(served, names, publish)
-        .await;
+    let parse = |secret: &_| Ok(UserLists::new(secret));
+    poller.keep(served, names, parse, report).await;
 }
 
 fn problem(auth: &BasicAuth, secrets: &Secrets<UserLists>) -> Option<Problem> {
     let why = match secrets
         .known
         .get(&auth.secret)
-        .map(|lists| lists.users(auth))
+        .map(|known| known.content.users(auth))
     {
         None => secrets.problems.get(&auth.secret)?.why(),
         Some(None) => "it has no key auth",

@@ -1,10 +1,7 @@
 //! Opens the proxy's ports while they are needed, and reports them in the Node, from which the
 //! cluster sets the status of Ingresses.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and spawns tasks"
-)]
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -14,11 +11,9 @@ use kontiki_rules::ingress::{SOCKETS_ANNOTATION, by_age};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, Resource as _, ResourceExt as _};
 use serde_json::json;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_rustls::TlsAcceptor;
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Served;
 use crate::client::api_backoff::retry;
@@ -26,16 +21,15 @@ use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::Recorder;
 use crate::config::AgentConfig;
 use crate::limits::{INGRESS_EVENTS_MAX, INGRESS_LISTEN_RETRY, INGRESS_REPORT_INTERVAL};
-use crate::network::ingress::server::{self, Proxy};
+use crate::network::desired::{self, Desired, Job};
 use crate::network::problems::{Problem, Problems};
 use crate::network::siblings::Siblings;
-use crate::supervision::essential;
 
-pub(crate) struct Sockets {
+pub(crate) struct Sockets<'a> {
     client: Client,
     node_name: String,
     node_address: IpAddr,
-    proxy: Arc<Proxy>,
+    desired: &'a Desired,
     ports: Vec<Port>,
     siblings: Siblings,
     reported: Option<(Option<String>, Instant)>,
@@ -44,36 +38,31 @@ pub(crate) struct Sockets {
 
 struct Port {
     address: SocketAddr,
-    tls: Option<TlsAcceptor>,
-    open: Option<Open>,
+    is_encrypted: bool,
+    /// The address of its socket.
+    open: Option<SocketAddr>,
     /// The last failure to open it, which is logged only once.
     failure: Option<String>,
 }
 
-struct Open {
-    address: SocketAddr,
-    _serving: AbortOnDropHandle<()>,
-}
-
-impl Sockets {
+impl<'a> Sockets<'a> {
     pub(crate) fn new(
         client: Client,
         config: &AgentConfig,
-        proxy: Arc<Proxy>,
-        tls: TlsAcceptor,
+        desired: &'a Desired,
         recorder: Recorder,
     ) -> Self {
-        let port = |address: Option<SocketAddr>, tls| {
+        let port = |address: Option<SocketAddr>, is_encrypted| {
             address.map(|address| Port {
                 address,
-                tls,
+                is_encrypted,
                 open: None,
                 failure: None,
             })
         };
         let ports = [
-            port(config.ingress_http, None),
-            port(config.ingress_https, Some(tls)),
+            port(config.ingress_http, false),
+            port(config.ingress_https, true),
         ];
         let node_name = config.node_name.clone();
         let node_address = config.address;
@@ -81,7 +70,7 @@ impl Sockets {
             client,
             node_name,
             node_address,
-            proxy,
+            desired,
             ports: ports.into_iter().flatten().collect(),
             siblings: Siblings(config.address_for_pods),
             reported: None,
@@ -89,10 +78,14 @@ impl Sockets {
         }
     }
 
-    /// Never returns.
-    pub(super) async fn keep_open(mut self, mut served: watch::Receiver<Arc<Served>>) {
-        // Until then, the Node says what an earlier agent has served.
-        let _ = served.changed().await;
+    /// Never returns. The Ingresses must be known: until then, the Node says what an earlier agent
+    /// has served.
+    pub(super) async fn keep_open(
+        mut self,
+        mut served: watch::Receiver<Arc<Served>>,
+        starting: TaskTrackerToken,
+    ) {
+        let mut starting = Some(starting);
         let mut claim = None;
         loop {
             let current = served.borrow_and_update().clone();
@@ -104,12 +97,12 @@ impl Sockets {
             }
             for port in &mut self.ports {
                 if is_needed && claim.is_some() {
-                    port.open(&self.proxy).await;
+                    port.open(self.desired);
                 } else {
-                    port.open = None;
-                    port.failure = None;
+                    port.close(self.desired);
                 }
             }
+            drop(starting.take());
 
             self.tell_failures(&current);
             let is_reported = self.report().await;
@@ -154,9 +147,9 @@ impl Sockets {
 
     /// Writes the open sockets to the Node, unless it has them. Returns whether it has them now.
     async fn report(&mut self) -> bool {
-        let open = self.ports.iter().filter_map(|port| port.open.as_ref());
+        let open = self.ports.iter().filter_map(|port| port.open);
         let sockets: Vec<String> = open
-            .map(|open| reachable(open.address, self.node_address).to_string())
+            .map(|open| reachable(open, self.node_address).to_string())
             .collect();
         let sockets = if sockets.is_empty() {
             None
@@ -207,23 +200,25 @@ async fn annotate(
 }
 
 impl Port {
-    async fn open(&mut self, proxy: &Arc<Proxy>) {
+    fn close(&mut self, desired: &Desired) {
+        desired.close(&desired::Port::Ingress(self.address));
+        self.open = None;
+        self.failure = None;
+    }
+
+    fn open(&mut self, desired: &Desired) {
         if self.open.is_some() {
             return;
         }
 
-        let listener = TcpListener::bind(self.address).await;
-        match listener.and_then(|listener| Ok((listener.local_addr()?, listener))) {
-            Ok((address, listener)) => {
+        let port = desired::Port::Ingress(self.address);
+        let socket = desired.socket(&port, || desired::listen_for_tcp(self.address));
+        match socket.and_then(|socket| Ok((desired::local_address(&socket)?, socket))) {
+            Ok((address, socket)) => {
                 tracing::info!(%address, "serving Ingresses");
-                let serving = tokio::spawn(essential(
-                    "Ingress port",
-                    server::serve(listener, self.tls.clone(), proxy.clone()),
-                ));
-                self.open = Some(Open {
-                    address,
-                    _serving: AbortOnDropHandle::new(serving),
-                });
+                let is_encrypted = self.is_encrypted;
+                desired.serve(port, Job::Ingress { is_encrypted }, Some(socket));
+                self.open = Some(address);
                 self.failure = None;
             }
             Err(error) => {

@@ -25,8 +25,8 @@ use kontiki_connections::strangers::Inbound;
 use kontiki_connections::{BoxError, Ending, Gate, NoMemory, Permit, RequestGuard, ResponseBody};
 use kontiki_rules::ingress::Upstream;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
+use super::Connections;
 use super::backends::Backends;
 use super::ingresses::Ingresses;
 use crate::network::ingress::forwarding::{self, Client};
@@ -54,14 +54,14 @@ pub(crate) struct Proxy {
     rules: Rules,
     backends: Backends,
     pub(super) gate: Arc<Gate>,
-    pub(super) shutdown: CancellationToken,
+    pub(super) connections: Connections,
 }
 
 impl Proxy {
     pub(crate) fn new(
         rules: Rules,
         services: Arc<Services>,
-        shutdown: CancellationToken,
+        connections: Connections,
     ) -> Arc<Self> {
         // The limits are those of the process, however many ports it serves.
         static GATE: LazyLock<Arc<Gate>> = LazyLock::new(|| Gate::new(Limits::of_process()));
@@ -69,7 +69,7 @@ impl Proxy {
             rules,
             backends: Backends::new(services),
             gate: GATE.clone(),
-            shutdown,
+            connections,
         })
     }
 
@@ -87,22 +87,22 @@ impl Proxy {
         let counted = permit.request();
         let is_http1 = request.version() < Version::HTTP_2;
 
-        let response = match permit.may_work() {
+        let may_work = permit.may_work();
+        let mut response = match may_work {
             true => self
                 .forward(request, client, &permit)
                 .await
                 .unwrap_or_else(Response::from),
-            false => {
-                let mut response = refuse(StatusCode::SERVICE_UNAVAILABLE, "too many connections");
-                // HTTP/2 forbids the `Connection` header.
-                if is_http1 {
-                    response
-                        .headers_mut()
-                        .insert(CONNECTION, HeaderValue::from_static("close"));
-                }
-                response
-            }
+            false => refuse(StatusCode::SERVICE_UNAVAILABLE, "too many connections"),
         };
+
+        // A busy client must leave a draining proxy this way: a close could cross its next request.
+        let is_last = !may_work || self.connections.tasks.is_closed();
+        // HTTP/2 forbids the `Connection` header.
+        if is_last && is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(CONNECTION, close);
+        }
 
         match count(response, counted).await {
             Ok(response) => response,
@@ -156,7 +156,10 @@ impl Proxy {
                 hyper::upgrade::on(&mut response),
                 permit.request(),
             );
-            tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(copying));
+            let closing = self.connections.closing.clone();
+            self.connections
+                .tasks
+                .spawn(closing.run_until_cancelled_owned(copying));
         }
         Ok(response)
     }

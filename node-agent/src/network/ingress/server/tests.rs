@@ -83,7 +83,7 @@ impl World {
         let proxy = Proxy::new(
             Rules::Ingresses(Box::new(ingresses)),
             services,
-            CancellationToken::new(),
+            Connections::default(),
         );
         let tls = tls(watch::Sender::new(Arc::new(certificates)).subscribe());
         let (mut addresses, mut serving) = (Vec::new(), Vec::new());

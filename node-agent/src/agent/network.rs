@@ -1,0 +1,157 @@
+//! Starts the features of the network that follow the API: Services, DNS, Ingresses, Gateways and
+//! routes, and the data plane that serves them.
+
+use std::sync::Arc;
+
+use futures::future::OptionFuture;
+use k8s_openapi::api::core::v1::Node;
+use kontiki_rules::parts::{Disabled, Part};
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::Agent;
+use crate::client::recorder::Recorder;
+use crate::config::Mode;
+use crate::limits::DATA_PLANE_TAKEOVER_TIMEOUT;
+use crate::network::data_plane::{Predecessor, Supervisor};
+use crate::network::desired::Desired;
+use crate::network::dns::server::DnsListener;
+use crate::network::host::Damage;
+use crate::network::ingress::driver::{self as ingress, gateways};
+use crate::network::routes::driver::Outcome;
+use crate::network::routes::{self, Family, Networks};
+use crate::network::services::driver::Services;
+use crate::network::services::host_ports::PodPorts;
+use crate::network::services::kernel::ServiceRules;
+use crate::network::services::router::Router;
+use crate::network::services::routes::NodeView;
+use crate::network::siblings::Siblings;
+
+pub(super) struct Network<'a> {
+    pub agent: &'a Agent,
+    pub node: &'a Node,
+    /// `None` if the pod network could not be set up.
+    pub ranges: Option<Networks>,
+    pub disabled: &'a Disabled,
+    pub services: &'a Services,
+    pub recorder: &'a Recorder,
+    pub damage: Damage,
+}
+
+impl Network<'_> {
+    /// Also keeps a spare sandbox. Never returns.
+    pub(super) async fn serve(
+        self,
+        predecessor: Predecessor,
+        host_ports: mpsc::Receiver<PodPorts>,
+        outcome: &watch::Sender<Outcome>,
+    ) {
+        let Agent {
+            config, runtime, ..
+        } = self.agent;
+        let client = || self.agent.client.clone();
+        let services = self.services;
+
+        let desired = Arc::new(Desired::default());
+        let supervisor = Supervisor::new(config, desired.clone(), predecessor);
+        let dns = self.listen_for_dns(&desired);
+        let router = self.router(dns.as_ref(), desired.clone());
+
+        // Each driver holds a token until the data plane has its first state.
+        let starting = TaskTracker::new();
+        let has_ingress = !self.disabled.contains(Part::Ingress);
+        let ingresses = ingress::serve(
+            client(),
+            config,
+            self.node,
+            services,
+            &desired,
+            self.recorder.clone(),
+            has_ingress.then(|| starting.token()),
+        );
+        let gateways = runtime.gateway().filter(|_| has_ingress).map(|address| {
+            services
+                .gateways
+                .send_replace(supervisor.inherited_gateways());
+            gateways::serve(client(), address, services, &desired, starting.token())
+        });
+        let dns = dns.map(|dns| starting.track_future(dns.serve(services, &desired)));
+
+        let complete = CancellationToken::new();
+        let completing = async {
+            services.ports_are_held().await;
+            starting.close();
+            // The predecessor's Services must not grow old for the sake of another list.
+            let _ = tokio::time::timeout(DATA_PLANE_TAKEOVER_TIMEOUT, starting.wait()).await;
+            complete.cancel();
+        };
+
+        // A CNI plugin routes between nodes itself.
+        let routes = self
+            .ranges
+            .filter(|_| config.network != Mode::Cni)
+            .map(|ranges| {
+                routes::driver::follow(
+                    client(),
+                    config,
+                    self.node,
+                    ranges,
+                    outcome,
+                    self.damage.clone(),
+                )
+            });
+
+        tokio::join!(
+            Box::pin(runtime.keep_spare()),
+            services.follow(client(), router, host_ports, self.damage.clone()),
+            Box::pin(supervisor.run(runtime, config, &complete)),
+            Box::pin(ingresses),
+            OptionFuture::from(gateways),
+            OptionFuture::from(dns),
+            OptionFuture::from(routes),
+            completing,
+        );
+    }
+
+    /// Opens the node's DNS server, to which the Service rules then DNAT queries.
+    fn listen_for_dns(&self, desired: &Desired) -> Option<DnsListener> {
+        let address = self.agent.runtime.gateway();
+        let address = address.filter(|_| !self.disabled.contains(Part::Dns))?;
+        DnsListener::bind(address, desired)
+            .inspect_err(|error| tracing::error!(%error, "cannot serve DNS to pods"))
+            .ok()
+    }
+
+    fn router(&self, dns: Option<&DnsListener>, desired: Arc<Desired>) -> Router {
+        let config = &self.agent.config;
+        let view = NodeView {
+            name: config.node_name.clone(),
+            dns: dns.and_then(|dns| dns.backends().ok()),
+            address: Some(config.address),
+            disabled: self.disabled.clone(),
+            ..NodeView::default()
+        };
+
+        let has_ipv6 = self.ranges.is_some_and(|ranges| ranges.ipv6.is_some());
+        let families: &[Family] = if has_ipv6 {
+            &Family::BOTH
+        } else {
+            &[Family::V4]
+        };
+        let mut rules = ServiceRules::new(&config.bridge, families);
+        if config.network == Mode::Cni {
+            rules = rules.for_any_interface();
+        }
+
+        Router::new(
+            view,
+            self.node,
+            rules,
+            self.recorder.clone(),
+            &config.run_dir,
+            Siblings(config.address_for_pods),
+            desired,
+        )
+    }
+}

@@ -1,0 +1,22 @@
+//! The data plane: a process that answers DNS queries, requests to Ingresses and Gateways, and the
+//! health checks and ARP requests of load balancers. It outlives the agent.
+//!
+//! It has no credentials. The agent's drivers state what is [`desired`](super::desired), the
+//! [`supervisor`] sends that through a [`channel`], and the [`process`] keeps a [`mirror`] of the
+//! objects and runs the [`jobs`].
+//!
+//! Each agent starts a data plane of its own release. In the [`succession`] it inherits the sockets
+//! of the previous one, which accepts until the new one has everything, and then drains.
+
+mod channel;
+mod jobs;
+mod mirror;
+mod process;
+mod succession;
+mod supervisor;
+#[cfg(test)]
+mod tests;
+
+pub use self::process::DataPlane;
+pub(crate) use self::succession::{Predecessor, stop};
+pub(crate) use self::supervisor::Supervisor;

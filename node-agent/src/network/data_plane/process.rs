@@ -1,0 +1,139 @@
+//! The life of a data plane: it follows its agent, waits for a successor, and drains.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
+use std::convert::Infallible;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use tokio::net::UnixStream;
+use tokio::time::{Instant, sleep};
+
+use super::channel::{Channel, Done, Order};
+use super::jobs::Jobs;
+use super::succession::Handover;
+use crate::limits::DATA_PLANE_CHECK_INTERVAL;
+use crate::runtime;
+
+/// The process that an agent starts with [`AgentConfig::data_plane_arguments`].
+///
+/// [`AgentConfig::data_plane_arguments`]: crate::config::AgentConfig::data_plane_arguments
+#[derive(Debug)]
+pub struct DataPlane {
+    agent: OwnedFd,
+}
+
+impl DataPlane {
+    /// Closes all descriptors but the standard streams, so the program must call it first.
+    pub fn detach() -> io::Result<Self> {
+        let agent = runtime::detach(c"kontiki-data")?;
+        Ok(Self { agent })
+    }
+
+    /// Serves until another data plane has taken over, and the last connection has ended.
+    pub fn run(self) -> io::Result<()> {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()?;
+
+        let served = runtime.block_on(async {
+            let agent = UnixStream::from_std(self.agent.into())?;
+            Box::pin(serve(Channel::new(agent))).await
+        });
+        // A lookup on a blocking thread may take long.
+        runtime.shutdown_background();
+        served
+    }
+}
+
+/// An error ends the data plane at once, and its agent starts another.
+pub(super) async fn serve(mut agent: Channel) -> io::Result<()> {
+    let (Order::Start(settings), _) = agent.receive().await? else {
+        return Err(io::Error::other("the first order has no settings"));
+    };
+    let mut jobs = Jobs::new(&settings)?;
+    let mut handover = None;
+
+    let Err(end) = follow(&mut agent, &mut jobs, &mut handover).await;
+    let has_agent_gone = matches!(
+        end.kind(),
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
+    );
+    if !has_agent_gone {
+        return Err(end);
+    }
+
+    // One that has not taken over leaves the ports to its predecessor.
+    if let Some(handover) = handover {
+        await_successor(handover, &mut jobs, settings.unattended_max).await;
+    }
+    jobs.drain().await;
+    Ok(())
+}
+
+async fn follow(
+    agent: &mut Channel,
+    jobs: &mut Jobs,
+    handover: &mut Option<Handover>,
+) -> io::Result<Infallible> {
+    // An agent that ends halfway through a batch must not leave half of it in force.
+    let mut batch = Vec::new();
+    loop {
+        match agent.receive().await? {
+            (Order::Commit, _) => {
+                commit(std::mem::take(&mut batch), jobs).await?;
+                agent.send(&Done, None).await?;
+            }
+            (Order::TakeOver(run_dir), _) => {
+                *handover = Some(Handover::offer(&run_dir)?);
+                agent.send(&Done, None).await?;
+            }
+            order => batch.push(order),
+        }
+    }
+}
+
+/// Objects come before ports.
+async fn commit(batch: Vec<(Order, Option<OwnedFd>)>, jobs: &mut Jobs) -> io::Result<()> {
+    for (order, socket) in batch {
+        match order {
+            Order::Object(group, name, json) => jobs.mirror.set(group, name, json.as_deref()),
+            Order::Serve(port, job) => {
+                jobs.mirror.publish();
+                jobs.serve(port, &job, socket).await?;
+            }
+            Order::Close(port) => jobs.close(&port).await,
+            Order::Start(_) | Order::Commit | Order::TakeOver(_) => {
+                return Err(io::Error::other("an order is out of place"));
+            }
+        }
+    }
+    jobs.mirror.publish();
+    Ok(())
+}
+
+/// Goes on serving, and lends the sockets to each agent that asks, until it is replaced.
+async fn await_successor(mut handover: Handover, jobs: &mut Jobs, unattended_max: Duration) {
+    handover.note_agent_has_gone();
+    let mut unattended_since = Instant::now();
+
+    while !handover.is_replaced() {
+        tokio::select! {
+            Some(mut agent) = handover.accept() => {
+                if Handover::lend(&mut agent, jobs.sockets()).await.is_ok() {
+                    agent.closed().await;
+                }
+                handover.note_agent_has_gone();
+                unattended_since = Instant::now();
+            }
+            () = sleep(DATA_PLANE_CHECK_INTERVAL) => {}
+        }
+
+        if unattended_since.elapsed() > unattended_max {
+            jobs.close_all_but_dns();
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! The agent's side of its data plane: starts it, keeps it informed, and replaces it if it fails.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "starts a process and reads the clock"
+)]
+
+use std::convert::Infallible;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::Arc;
+
+use kontiki_rules::backoff::Backoff;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::UnixStream;
+use tokio::process::{Child, ChildStderr, Command};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::channel::{Channel, Done, Order, Settings};
+use super::process;
+use super::succession::{self, Predecessor};
+use crate::config::AgentConfig;
+use crate::limits::{
+    DATA_PLANE_ANSWER_TIMEOUT, DATA_PLANE_RESTART_FIRST, DATA_PLANE_RESTART_MAX,
+    DATA_PLANE_UNATTENDED_MAX,
+};
+use crate::network::desired::{self, Batch, Change, Desired, Port, Served};
+use crate::network::services::Backend;
+use crate::network::services::routes::GatewayPorts;
+use crate::runtime::Runtime;
+
+pub(crate) struct Supervisor {
+    pub(super) desired: Arc<Desired>,
+    pub(super) settings: Settings,
+    pub(super) run_dir: PathBuf,
+    /// Whether the data plane can outlive this agent.
+    pub(super) is_separate: bool,
+    pub(super) predecessor: Option<Predecessor>,
+}
+
+impl Supervisor {
+    pub(crate) fn new(
+        config: &AgentConfig,
+        desired: Arc<Desired>,
+        predecessor: Predecessor,
+    ) -> Self {
+        for (port, socket) in &predecessor.sockets {
+            desired.inherit(port.clone(), socket);
+        }
+
+        // The data plane leaves the agent's working directory.
+        let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
+        let trusted = config.ingress_trusted_proxies.iter();
+        Self {
+            desired,
+            settings: Settings {
+                cluster_domain: config.cluster_domain.clone(),
+                resolv_conf: config.resolv_conf.as_ref().map(absolute),
+                trusted_proxies: trusted.map(ToString::to_string).collect(),
+                unattended_max: DATA_PLANE_UNATTENDED_MAX,
+            },
+            run_dir: absolute(&config.run_dir),
+            is_separate: config.data_plane_arguments.is_some(),
+            predecessor: Some(predecessor),
+        }
+    }
+
+    /// Where the predecessor serves Gateways. The kernel's rules must go on leading there.
+    pub(crate) fn inherited_gateways(&self) -> GatewayPorts {
+        let sockets = self.predecessor.iter().flat_map(|it| &it.sockets);
+        sockets
+            .filter_map(|(port, socket)| {
+                let Port::Gateway(address, service, number) = port else {
+                    return None;
+                };
+                let backend = Backend {
+                    address: *address,
+                    port: desired::local_address(socket).ok()?.port(),
+                };
+                Some(((service.clone(), *number), backend))
+            })
+            .collect()
+    }
+
+    /// Never returns. The predecessor is relieved once the desired state is `complete`.
+    pub(crate) async fn run(
+        mut self,
+        runtime: &Runtime,
+        config: &AgentConfig,
+        complete: &CancellationToken,
+    ) {
+        let mut delays = Backoff::new(DATA_PLANE_RESTART_FIRST, DATA_PLANE_RESTART_MAX);
+        loop {
+            let started = Instant::now();
+            let Err(error) = match &config.data_plane_arguments {
+                Some(arguments) => self.run_process(runtime, arguments, complete).await,
+                None => self.run_in_agent(complete).await,
+            };
+
+            if started.elapsed() > DATA_PLANE_RESTART_MAX {
+                delays.reset();
+            }
+            tracing::error!(%error, "the data plane has failed, restarting it");
+            sleep(delays.next_delay()).await;
+        }
+    }
+
+    async fn run_process(
+        &mut self,
+        runtime: &Runtime,
+        arguments: &[String],
+        complete: &CancellationToken,
+    ) -> io::Result<Infallible> {
+        let (own, other) = UnixStream::pair()?;
+        let mut child = spawn(runtime, arguments, other).await?;
+        // With the agent's standard error, it would keep a pipeline open after the agent's end.
+        tokio::spawn(relay_log(
+            child.stderr.take().expect("invariant: it is piped"),
+        ));
+
+        let Err(error) = self.inform(Channel::new(own), complete).await;
+        child.kill().await?;
+        Err(io::Error::other(format!(
+            "{error} ({})",
+            child.wait().await?
+        )))
+    }
+
+    async fn run_in_agent(&mut self, complete: &CancellationToken) -> io::Result<Infallible> {
+        let (own, other) = UnixStream::pair()?;
+        tokio::select! {
+            failed = self.inform(Channel::new(own), complete) => failed,
+            ended = Box::pin(process::serve(Channel::new(other))) => {
+                ended.and(Err(io::ErrorKind::UnexpectedEof.into()))
+            }
+        }
+    }
+
+    /// Sends the desired state, and then each change of it.
+    pub(super) async fn inform(
+        &mut self,
+        mut channel: Channel,
+        complete: &CancellationToken,
+    ) -> io::Result<Infallible> {
+        channel
+            .send(&Order::Start(self.settings.clone()), None)
+            .await?;
+        self.desired.resend_all();
+
+        let mut has_taken_over = false;
+        loop {
+            // Read first, so that the batch has all that was set until then.
+            let is_complete = complete.is_cancelled();
+            let batch = self.desired.take_batch();
+            if !batch.is_empty() {
+                timeout(DATA_PLANE_ANSWER_TIMEOUT, send(&mut channel, batch)).await??;
+            }
+
+            if is_complete && !has_taken_over {
+                timeout(DATA_PLANE_ANSWER_TIMEOUT, self.take_over(&mut channel)).await??;
+                has_taken_over = true;
+            }
+
+            tokio::select! {
+                () = self.desired.changed() => {}
+                () = complete.cancelled(), if !has_taken_over => {}
+                () = channel.closed() => return Err(io::Error::other("it has ended")),
+            }
+        }
+    }
+
+    async fn take_over(&mut self, channel: &mut Channel) -> io::Result<()> {
+        if self.is_separate {
+            ask(channel, &Order::TakeOver(self.run_dir.clone())).await?;
+        } else {
+            succession::dismiss(&self.run_dir);
+        }
+        self.predecessor = None;
+        Ok(())
+    }
+}
+
+/// It runs from the shims' copy of the program, so the file can be overwritten meanwhile.
+async fn spawn(runtime: &Runtime, arguments: &[String], agent: UnixStream) -> io::Result<Child> {
+    Command::new(runtime.sealed_program().await?)
+        .arg0("kontiki")
+        .args(arguments)
+        .stdin(OwnedFd::from(agent.into_std()?))
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+}
+
+async fn relay_log(log: ChildStderr) {
+    let mut log = BufReader::new(log);
+    let mut output = tokio::io::stderr();
+    let mut line = Vec::new();
+
+    // Whole lines, because the agent writes there too.
+    while log
+        .read_until(b'\n', &mut line)
+        .await
+        .is_ok_and(|count| count > 0)
+    {
+        let _ = output.write_all(&line).await;
+        line.clear();
+    }
+}
+
+async fn send(channel: &mut Channel, batch: Batch) -> io::Result<()> {
+    for Change {
+        group,
+        name,
+        object,
+    } in &batch.objects
+    {
+        let json = object.as_deref().map(|object| object.json());
+        channel
+            .send(&Order::Object(group.clone(), name.clone(), json), None)
+            .await?;
+    }
+
+    for (port, served) in &batch.ports {
+        match served {
+            Some(Served { job, socket }) => {
+                channel
+                    .send(&Order::Serve(port.clone(), job.clone()), socket.as_deref())
+                    .await?;
+            }
+            None => channel.send(&Order::Close(port.clone()), None).await?,
+        }
+    }
+    ask(channel, &Order::Commit).await
+}
+
+async fn ask(channel: &mut Channel, order: &Order) -> io::Result<()> {
+    channel.send(order, None).await?;
+    channel.receive::<Done>().await.map(drop)
+}

@@ -1,0 +1,183 @@
+//! Successions between data planes that run as tasks. `tests/operations/restarts.rs` has processes.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::task::JoinHandle;
+use tokio::time::{Duration, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::channel::{Channel, Settings};
+use super::{Predecessor, Supervisor, process};
+use crate::limits::DATA_PLANE_UNATTENDED_MAX;
+use crate::network::desired::{self, Desired, Job, Port};
+use crate::network::services::ServiceName;
+use crate::network::services::router::PORTS_FILE;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// An agent whose data plane answers each connection with the agent's name.
+struct Agent {
+    address: SocketAddr,
+    complete: CancellationToken,
+    informing: JoinHandle<()>,
+    data_plane: JoinHandle<std::io::Result<()>>,
+}
+
+impl Agent {
+    async fn start(run_dir: &Path, name: &str) -> Self {
+        Self::with_patience(run_dir, name, DATA_PLANE_UNATTENDED_MAX).await
+    }
+
+    async fn with_patience(run_dir: &Path, name: &str, unattended_max: Duration) -> Self {
+        let desired = Arc::new(Desired::default());
+        let predecessor = Predecessor::find(run_dir).await;
+        for (port, socket) in &predecessor.sockets {
+            desired.inherit(port.clone(), socket);
+        }
+
+        let service = ServiceName {
+            namespace: "n".to_owned(),
+            name: "s".to_owned(),
+        };
+        let port = Port::HealthCheck(service, 0);
+        let bind = || desired::listen_for_tcp(([127, 0, 0, 1], 0).into());
+        let socket = desired.socket(&port, bind).unwrap();
+        let address = desired::local_address(&socket).unwrap();
+        let response = name.to_owned();
+        desired.serve(port, Job::HealthCheck { response }, Some(socket));
+
+        let mut supervisor = Supervisor {
+            desired,
+            settings: Settings {
+                cluster_domain: "cluster.local".to_owned(),
+                resolv_conf: None,
+                trusted_proxies: Vec::new(),
+                unattended_max,
+            },
+            run_dir: run_dir.to_owned(),
+            is_separate: true,
+            predecessor: Some(predecessor),
+        };
+        let (own, other) = UnixStream::pair().unwrap();
+        let complete = CancellationToken::new();
+        let is_complete = complete.clone();
+        Self {
+            address,
+            complete,
+            informing: tokio::spawn(async move {
+                let Err(error) = supervisor.inform(Channel::new(own), &is_complete).await;
+                panic!("{error}");
+            }),
+            data_plane: tokio::spawn(process::serve(Channel::new(other))),
+        }
+    }
+
+    /// Lets the first data plane of a run directory take over.
+    async fn in_charge(self, run_dir: &Path) -> Self {
+        self.complete.cancel();
+        until(async || run_dir.join("data-plane.sock").exists()).await;
+        self
+    }
+
+    async fn kill(&mut self) {
+        self.informing.abort();
+        assert!((&mut self.informing).await.unwrap_err().is_cancelled());
+    }
+
+    async fn await_end_of_data_plane(&mut self) {
+        let ended = timeout(TIMEOUT, &mut self.data_plane).await;
+        ended.unwrap().unwrap().unwrap();
+    }
+}
+
+async fn until(condition: impl AsyncFn() -> bool) {
+    let polling = async {
+        while !condition().await {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(TIMEOUT, polling).await.unwrap();
+}
+
+async fn ask(address: SocketAddr) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(b"?").await?;
+
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await?;
+    Ok(answer)
+}
+
+#[tokio::test]
+async fn the_next_agent_takes_the_socket_over_and_the_old_data_plane_ends() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut old = Agent::start(dir.path(), "old")
+        .await
+        .in_charge(dir.path())
+        .await;
+    old.kill().await;
+    assert_eq!(ask(old.address).await.unwrap(), "old");
+
+    let new = Agent::start(dir.path(), "new").await;
+    new.complete.cancel();
+    old.await_end_of_data_plane().await;
+
+    assert_eq!(new.address, old.address);
+    assert_eq!(ask(old.address).await.unwrap(), "new");
+}
+
+#[tokio::test]
+async fn an_agent_that_dies_before_it_takes_over_leaves_the_old_data_plane_in_charge() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut old = Agent::start(dir.path(), "old")
+        .await
+        .in_charge(dir.path())
+        .await;
+    old.kill().await;
+
+    let mut new = Agent::start(dir.path(), "new").await;
+    until(async || ask(old.address).await.unwrap() == "new").await;
+    new.kill().await;
+    new.await_end_of_data_plane().await;
+
+    assert_eq!(ask(old.address).await.unwrap(), "old");
+    assert_eq!(Agent::start(dir.path(), "third").await.address, old.address);
+}
+
+#[tokio::test]
+async fn a_data_plane_gives_way_to_an_agent_that_does_not_know_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut old = Agent::start(dir.path(), "old")
+        .await
+        .in_charge(dir.path())
+        .await;
+    old.kill().await;
+
+    let record = dir.path().join(PORTS_FILE);
+    // The data plane may notice the end of its agent only after the first write.
+    until(async || {
+        std::fs::write(&record, "").unwrap();
+        ask(old.address).await.is_err()
+    })
+    .await;
+
+    old.await_end_of_data_plane().await;
+}
+
+#[tokio::test]
+async fn a_data_plane_without_an_agent_closes_its_public_ports_in_the_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = Agent::with_patience(dir.path(), "old", Duration::ZERO).await;
+    let mut old = old.in_charge(dir.path()).await;
+    assert_eq!(ask(old.address).await.unwrap(), "old");
+
+    old.kill().await;
+    until(async || ask(old.address).await.is_err()).await;
+
+    assert!(!old.data_plane.is_finished(), "it would go on with DNS");
+}
