@@ -7,6 +7,7 @@
 mod claims;
 mod culprit;
 mod deletions;
+mod lost_volumes;
 mod network;
 mod pods;
 pub mod secrets;
@@ -47,6 +48,7 @@ pub enum Cause {
     OutOfMemory,
     Exit,
     Probe,
+    LostVolume,
     NoRoom,
     Quota,
     UnboundClaim,
@@ -160,6 +162,7 @@ impl Cause {
             Self::OutOfMemory => "Out of memory",
             Self::Exit => "Crashing",
             Self::Probe => "Failing probe",
+            Self::LostVolume => "Lost volume",
             Self::NoRoom => "No room",
             Self::Quota => "Over quota",
             Self::UnboundClaim => "Unbound claim",

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::culprit::Suspect;
 use super::snapshot::{Snapshot, condition, is_deleted, quoted_after, time};
-use super::{Cause, Name, Trouble, claims};
+use super::{Cause, Name, Trouble, claims, lost_volumes};
 use crate::text::age;
 
 /// A pod that is not ready for so long needs attention, even without a known cause.
@@ -62,6 +62,11 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
     let pod = core_v1::Pod::of(json);
     if is_deleted(json) || pod.status().phase() == "Succeeded" {
         return None;
+    }
+    if pod.status().phase() != "Failed"
+        && let Some(lost) = lost_volumes::trouble(snapshot, pod)
+    {
+        return Some(lost);
     }
     if let Some(unscheduled) = condition(json, "PodScheduled", "False") {
         return placement(snapshot, pod, unscheduled);

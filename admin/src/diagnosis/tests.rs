@@ -155,3 +155,40 @@ fn a_bound_claim_is_reported_only_while_it_is_full() {
     assert_eq!(sentences(&[claim("VolumeFull")]), ["No room."]);
     assert!(sentences(&[claim("Resizing")]).is_empty());
 }
+
+#[test]
+fn a_volume_is_lost_only_with_the_one_node_that_can_have_it() {
+    let node = |name: &str, ready: &str| {
+        let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+        json!({"kind": "Node", "metadata": {"name": name}, "status": status})
+    };
+    let unscheduled = json!({"type": "PodScheduled", "status": "False", "message": "0/1 nodes"});
+    let sentence = |hosts: &[&str], node: Value| {
+        let on_hosts = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": hosts});
+        let affinity =
+            json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [on_hosts]}]}});
+        let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "web"}}]);
+        sentences(&[
+            node,
+            json!({"kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": {"nodeAffinity": affinity}}),
+            object("PersistentVolumeClaim", json!({"volumeName": "v"}), json!({"phase": "Bound"})),
+            object("Pod", json!({"volumes": volumes}), json!({"conditions": [unscheduled]})),
+        ])
+        .concat()
+    };
+
+    let gone = sentence(&["a"], node("b", "True"));
+    assert!(
+        gone.contains("claim web is on the node a, which no longer exists"),
+        "{gone}"
+    );
+    let down = sentence(&["a"], node("a", "Unknown"));
+    assert!(
+        down.contains("claim web is on the node a, which is not ready"),
+        "{down}"
+    );
+
+    let no_room = "No node can take the pod: 0/1 nodes.";
+    assert_eq!(sentence(&["a"], node("a", "True")), no_room);
+    assert_eq!(sentence(&["a", "b"], node("b", "True")), no_room);
+}

@@ -110,8 +110,10 @@ fn placed(snapshot: &Snapshot, object: &Value, trouble: Trouble) -> Finding {
         }
         _ => "/spec/template",
     };
+    // No change of a workload takes a node away.
+    let is_suspect = trouble.cause != Cause::LostVolume;
     let mut finding = trouble
-        .suspecting([Suspect::Touched(name_of(top), fields)])
+        .suspecting(is_suspect.then(|| Suspect::Touched(name_of(top), fields)))
         .at(name_of(job.unwrap_or(top)));
     finding
         .affected
