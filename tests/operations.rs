@@ -2,6 +2,7 @@
 
 mod api_address;
 mod backup;
+mod colleague;
 mod drill;
 mod identity;
 mod inspect;

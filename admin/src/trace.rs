@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kontiki_control::history::{Change, Changes, Subject, Verb};
 use kontiki_node_agent::pod::timeline::Timeline;
+use kontiki_rules::annotations::TIMELINE;
 use kontiki_schema::typed;
 use kube::{Client, ResourceExt as _};
 
@@ -33,14 +34,9 @@ pub async fn stages(client: &Client, pod: &Pod) -> Result<Vec<Stage>, Failure> {
         ));
     };
 
-    let path = format!(
-        "/api/v1/nodes/{}/proxy/pods/{}/timeline",
-        encoded(node),
-        encoded(&pod.uid().unwrap_or_default())
-    );
     let (requests, on_node, first_line) = tokio::join!(
         requests(client, pod),
-        api::get(client, &path),
+        timeline(client, pod, node),
         first_line(client, pod)
     );
     let Timeline(on_node) = on_node.map_err(|why| Failure {
@@ -66,6 +62,34 @@ pub async fn stages(client: &Client, pod: &Pod) -> Result<Vec<Stage>, Failure> {
         .collect();
     stages.sort_by_key(|(_, time)| *time);
     Ok(stages)
+}
+
+/// Through the node, which servers of release 0.4.0 can do too, or else with the right to read the
+/// pod's log.
+async fn timeline(client: &Client, pod: &Pod, node: &str) -> Result<Timeline, Failure> {
+    let uid = encoded(&pod.uid().unwrap_or_default());
+    let path = format!("/api/v1/nodes/{}/proxy/pods/{uid}/timeline", encoded(node));
+    match api::get(client, &path).await {
+        Err(Failure {
+            code: Some(403), ..
+        }) => {}
+        answer => return answer,
+    }
+
+    let container = pod.spec.iter().flat_map(|spec| &spec.containers).next();
+    let container = container.map_or("", |container| &container.name);
+    // A server that does not know the parameter must not send a whole log.
+    let query = [
+        (TIMELINE, "true"),
+        ("container", container),
+        ("limitBytes", "1"),
+    ];
+    api::get(client, &api::with_query(&log_path(pod), &query)).await
+}
+
+fn log_path(pod: &Pod) -> String {
+    let namespace = pod.namespace().unwrap_or_default();
+    api::object_path("v1/pods", &namespace, &pod.name_any()) + "/log"
 }
 
 /// The request that created the pod, and those to its owners that led to it.
@@ -135,14 +159,9 @@ async fn first_line(client: &Client, pod: &Pod) -> Option<Stage> {
     let mut statuses = pod.status.as_ref()?.container_statuses.iter().flatten();
     statuses.find(|status| status.name == *container && status.restart_count == 0)?;
 
-    let path = format!(
-        "/api/v1/namespaces/{}/pods/{}/log",
-        encoded(&pod.namespace()?),
-        encoded(&pod.name_any())
-    );
     // As long as a time and a space.
     let path = api::with_query(
-        &path,
+        &log_path(pod),
         &[
             ("container", container),
             ("timestamps", "true"),

@@ -5,6 +5,7 @@
 //! the real controllers and the real scheduler run until they have nothing left to do
 //! ([`simulation`]). Pods become ready at once there, and never end.
 
+mod copy;
 mod dry_run;
 mod edit;
 pub(crate) mod helm;
@@ -16,25 +17,22 @@ mod submission;
 mod tests;
 mod tool;
 
-use std::collections::BTreeSet;
-
 use futures::future::BoxFuture;
 use kontiki_informers::resource::Resource;
-use kontiki_informers::untyped::Untyped;
 use kontiki_kinds::catalog::json_fields::text;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
 use kube::Client;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use self::dry_run::{Answer, Refusal, get};
+use self::dry_run::{Answer, Refusal};
 pub use self::edit::Edit;
 use self::sandbox::{Sandbox, built_in};
 use self::simulation::Simulation;
 pub use self::tool::Tool;
 use crate::history::delta::{essence, mask};
-use crate::{clock, secrets};
+use crate::secrets;
 
 /// How the objects will be applied.
 #[derive(Clone, Debug, Default)]
@@ -151,12 +149,7 @@ pub fn plan_with(
 }
 
 async fn forecast(client: &Client, answers: Vec<Answer>, mut plan: Plan) -> kube::Result<Plan> {
-    let mut sandbox = Sandbox::new(clock::timestamp());
-    match copy_cluster(client, &answers, &mut sandbox).await {
-        // Without the right to read the cluster, the plan still has the dry runs' results.
-        Err(kube::Error::Api(status)) if status.code == 403 => plan.failure = Some(status.message),
-        copied => copied?,
-    }
+    let mut sandbox = copy::of_readable(client, &answers, &mut plan).await?;
     // The copy is the starting point: only the input may set controllers to work.
     sandbox.changes.clear();
 
@@ -323,89 +316,6 @@ fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<
         sandbox.put(resource, result.clone());
     }
     Ok(result.clone())
-}
-
-/// Reads what the answers can affect. Objects without pods need only the rights of their namespace.
-async fn copy_cluster(
-    client: &Client,
-    answers: &[Answer],
-    sandbox: &mut Sandbox,
-) -> kube::Result<()> {
-    let changed = || {
-        answers
-            .iter()
-            .filter(|answer| answer.changes())
-            .filter_map(|answer| Some((answer.resource.as_ref()?, &answer.given)))
-    };
-    let has_pods = changed().any(|(resource, _)| sandbox::WORKLOADS.contains(resource));
-
-    let namespaces = changed().map(|(_, object)| typed::metadata(object).namespace());
-    for namespace in namespaces.collect::<BTreeSet<_>>() {
-        if namespace.is_empty() {
-            continue;
-        }
-
-        let quotas = match list(client, &Resource::RESOURCE_QUOTA.path(namespace)).await {
-            Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
-            quotas => quotas?,
-        };
-        let is_limited = !quotas.is_empty()
-            || changed().any(|(resource, _)| *resource == Resource::RESOURCE_QUOTA);
-        for quota in quotas {
-            sandbox.put(&Resource::RESOURCE_QUOTA, quota);
-        }
-        if !is_limited {
-            continue;
-        }
-
-        // Quotas also count what the controllers of a workload create.
-        let made = [
-            Resource::POD,
-            Resource::PERSISTENT_VOLUME_CLAIM,
-            Resource::REPLICA_SET,
-        ];
-        let mut counted: BTreeSet<_> = changed().map(|(resource, _)| resource).collect();
-        if has_pods {
-            counted.extend(&made);
-        }
-        for resource in counted.into_iter().filter(|resource| resource.namespaced) {
-            let objects = list(client, &resource.path(namespace)).await?;
-            sandbox.count(resource, namespace, &objects);
-        }
-    }
-
-    if !has_pods {
-        return Ok(());
-    }
-
-    // Only extended resources depend on them, so a user without the right gets all the rest.
-    let classes = list(client, &Resource::DEVICE_CLASS.path("")).await;
-    for class in classes.unwrap_or_default() {
-        sandbox.put(&Resource::DEVICE_CLASS, class);
-    }
-
-    for resource in sandbox::consulted() {
-        for object in list(client, &resource.path("")).await? {
-            sandbox.put(&resource, object);
-        }
-    }
-    for resource in sandbox::WORKLOADS.iter().chain(&sandbox::SURROUNDINGS) {
-        // Not as trees of JSON values, which would take gigabytes for a large cluster's pods.
-        let objects: Items<Untyped> = get(client, &resource.path("")).await?;
-        for object in objects.items {
-            sandbox.feed(resource, object);
-        }
-    }
-    Ok(())
-}
-
-#[derive(Deserialize)]
-struct Items<T> {
-    items: Vec<T>,
-}
-
-async fn list(client: &Client, path: &str) -> kube::Result<Vec<Value>> {
-    Ok(get::<Items<Value>>(client, path).await?.items)
 }
 
 fn title_of(object: &Value) -> String {

@@ -43,7 +43,7 @@ pub use self::ca::{expiry, is_valid_at, names_address, renewal_time, request};
 pub use self::cluster_keys::{ClusterKeys, StoreTransport};
 pub use self::current::CurrentTls;
 pub use self::keys::{ServerKeys, adopt_keys, private_folder};
-pub use self::kubeconfig::{agent_kubeconfig, kubeconfig, write_private};
+pub use self::kubeconfig::{agent_kubeconfig, kubeconfig, kubeconfig_in, write_private};
 use self::node_verifier::NodeVerifier;
 pub use self::pem::fingerprints;
 pub use self::renewing::RenewingCertificate;

@@ -25,6 +25,7 @@ use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
 use serde_json::{Value, json};
 
+use super::copy::Scope;
 use crate::clock;
 
 /// Kinds whose changes can create or delete pods.
@@ -87,6 +88,7 @@ pub(super) fn built_in(resource: &Resource) -> Option<&'static Arc<Kind>> {
 }
 
 pub(super) struct Sandbox {
+    pub scope: Scope,
     pub cluster: Cluster,
     pub view: ClusterView,
     /// Not yet shown to the controllers.
@@ -127,6 +129,7 @@ impl View for Consulted {
 impl Sandbox {
     pub(super) fn new(now: Timestamp) -> Self {
         Self {
+            scope: Scope::Cluster,
             cluster: Cluster::default(),
             view: ClusterView::default(),
             changes: Vec::new(),
@@ -164,6 +167,10 @@ impl Sandbox {
         let namespace = kind.namespaced.then_some(namespace);
         let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
 
+        if self.scope == Scope::Namespaces && *resource == Resource::POD {
+            self.assume_classes(typed::core_v1::Pod::of(&object).spec());
+        }
+
         // Plugins for other kinds need what only a server has, such as its roles.
         let is_admitted = [Resource::POD, Resource::PERSISTENT_VOLUME_CLAIM].contains(resource);
         let plugins = if is_admitted { PLUGINS } else { &[] };
@@ -180,6 +187,22 @@ impl Sandbox {
         self.check_quota(kind, None, &object)?;
         self.put(resource, object.clone());
         Ok(object)
+    }
+
+    /// Admission would refuse a pod for classes that the user merely may not read.
+    fn assume_classes(&mut self, pod: typed::core_v1::PodSpec<'_>) {
+        let classes = [
+            ("priorityclasses", pod.priority_class_name()),
+            (
+                "runtimeclasses",
+                pod.runtime_class_name().unwrap_or_default(),
+            ),
+        ];
+        for (plural, name) in classes.into_iter().filter(|(_, name)| !name.is_empty()) {
+            let class = json!({"metadata": {"name": name}, "value": pod.priority().unwrap_or(0)});
+            let known = self.consulted.0.entry(plural.to_owned()).or_default();
+            known.insert(Key::new("", name), class.into());
+        }
     }
 
     pub(super) fn check_quota(

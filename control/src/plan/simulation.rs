@@ -20,9 +20,13 @@ use kontiki_scheduler::preempt::{Preemption, preempt};
 use kontiki_schema::typed;
 use serde_json::{Value, json};
 
+use super::copy::Scope;
 use super::sandbox::Sandbox;
 use super::{Placement, Plan, Workload, title};
 use crate::limits;
+
+/// The node of a new pod, for a user who may not read nodes. No real name has a space.
+const UNKNOWN_NODE: &str = "some node";
 
 /// The index of a controller, and a key of it.
 type Work = (usize, Key);
@@ -277,6 +281,7 @@ impl<'a> Simulation<'a> {
             let node = match pods::node_name(&pod) {
                 Some(node) => Ok(node.to_owned()),
                 None if is_gated || !self.sandbox.view.profiles.serves(&pod) => continue,
+                None if self.sandbox.scope == Scope::Namespaces => Ok(UNKNOWN_NODE.to_owned()),
                 None => self.find_node(&pod),
             };
             match node {

@@ -80,7 +80,7 @@ fn show(arguments: &Arguments) -> Result<ExitCode> {
 
     if let Some(failure) = &plan.failure {
         bail!(
-            "cannot foresee the pods, which needs the right to read the whole cluster: {}",
+            "cannot foresee the pods, which needs the right to read their namespace: {}",
             escaped(failure)
         );
     }

@@ -118,6 +118,10 @@ async fn pod(client: &Client, namespace: &str, name: &str) -> Result<()> {
         (Ok(mut cluster), _) => format!("{}\n", explain(&mut cluster, &pod)),
         // The finding is of use even to someone who may not read the whole cluster.
         (Err(_), Some(_)) => String::new(),
+        (Err(kube::Error::Api(status)), None) if status.code == 403 => {
+            show(&diagnosis, Vec::new(), &format!("with {object}"));
+            return Ok(());
+        }
         (Err(error), None) => return Err(plain(error)),
     };
 

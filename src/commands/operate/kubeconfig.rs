@@ -1,5 +1,6 @@
 //! `kontiki kubeconfig`: issues, lists and revokes credentials.
 
+mod grant;
 mod issue;
 mod revoke;
 mod store;

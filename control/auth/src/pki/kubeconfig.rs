@@ -17,10 +17,28 @@ use crate::authentication::user;
 /// A kubeconfig with embedded credentials. Each server gets a context (`kontiki`, `kontiki-2`, …),
 /// because kubectl uses one server per cluster. The first is current.
 pub fn kubeconfig(ca_pem: &str, user: &str, identity: &Identity, servers: &[String]) -> String {
+    kubeconfig_in(None, ca_pem, user, identity, servers)
+}
+
+/// Like [`kubeconfig`], with a default namespace in each context.
+pub fn kubeconfig_in(
+    namespace: Option<&str>,
+    ca_pem: &str,
+    user: &str,
+    identity: &Identity,
+    servers: &[String],
+) -> String {
     let key_pem = as_sec1(&identity.key_pem).unwrap_or_else(|| identity.key_pem.clone());
     let cert_pem = identity.cert_pem.clone();
     let identity = Identity { cert_pem, key_pem };
-    yaml::to_string(&value(ca_pem, user, &identity, servers))
+
+    let mut config = value(ca_pem, user, &identity, servers);
+    if let Some(namespace) = namespace {
+        for entry in config["contexts"].as_array_mut().into_iter().flatten() {
+            entry["context"]["namespace"] = namespace.into();
+        }
+    }
+    yaml::to_string(&config)
 }
 
 /// An EC key as `EC PRIVATE KEY` (RFC 5915). The Java client fabric8 takes any key in PKCS #8 for

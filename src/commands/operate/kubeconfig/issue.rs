@@ -14,6 +14,7 @@ use kontiki_control::storage::Storage;
 use kontiki_encodings::duration;
 use kontiki_rules::text::is_plain;
 
+use super::grant::{Grant, advertised_servers};
 use super::store::{Cluster, in_time};
 
 pub const ADMINISTRATOR: &str = "kubernetes-admin";
@@ -30,11 +31,18 @@ pub struct Arguments {
     /// A group of --user. Repeatable.
     #[arg(long, value_name = "NAME", value_parser = name, requires = "holder")]
     group: Vec<String>,
+    /// Give --user a role in this namespace, and make it the kubeconfig's default.
+    #[arg(short, long, value_name = "NAME", value_parser = name, requires = "holder")]
+    namespace: Option<String>,
+    /// The ClusterRole for --namespace, such as view, edit or admin.
+    #[arg(long, value_name = "NAME", default_value = "edit", value_parser = name, requires = "namespace")]
+    role: String,
     /// Lifetime of the credentials, such as 90m or 720h.
     #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = lifetime)]
     ttl: Duration,
     /// Comma-separated URLs of the API servers; each gets its own cluster and context [default:
-    /// that of --api-address, or else https://127.0.0.1:6443].
+    /// that of --api-address; else with --namespace the servers' addresses, and without it
+    /// https://127.0.0.1:6443].
     #[arg(long, value_delimiter = ',')]
     servers: Vec<String>,
     /// Create credentials for the node agent of this name instead of an administrator.
@@ -81,7 +89,9 @@ fn lifetime(text: &str) -> Result<Duration, String> {
 pub async fn run(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     // `--user` used to name the user of the store.
     let logged_in = match &arguments.user {
-        Some(user) if arguments.group.is_empty() => cluster.with_login(user),
+        Some(user) if arguments.group.is_empty() && arguments.namespace.is_none() => {
+            cluster.with_login(user)
+        }
         _ => None,
     };
     let Some(cluster) = logged_in else {
@@ -110,15 +120,19 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     let keys = cluster.keys().await?;
     cluster.announce();
     let authority = keys.ca_pem();
-    let servers = match arguments.servers.as_slice() {
-        [] => vec![
-            cluster
-                .server
-                .shared_url()
-                .unwrap_or_else(|| LOCAL_URL.to_owned()),
-        ],
-        given => given.to_vec(),
-    };
+    let servers = servers(arguments, cluster).await?;
+    if let Some((user, namespace)) = arguments.user.as_ref().zip(arguments.namespace.as_ref()) {
+        let role = &arguments.role;
+        let grant = Grant {
+            user,
+            namespace,
+            role,
+        };
+        let binding = grant.bind(&cluster.api().await?).await?;
+        eprintln!(
+            "{user} has the role {role} in the namespace {namespace}, through the RoleBinding {binding}."
+        );
+    }
 
     // A failure is only a warning below: kubeconfigs are needed while the store is down too.
     let store = reach(cluster, arguments.node.as_deref()).await;
@@ -137,7 +151,8 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
             None => (ADMINISTRATOR, vec!["system:masters"]),
         };
         let identity = keys.issue_user(user, &groups, arguments.ttl)?;
-        let text = pki::kubeconfig(authority, user, &identity, &servers);
+        let namespace = arguments.namespace.as_deref();
+        let text = pki::kubeconfig_in(namespace, authority, user, &identity, &servers);
         (identity, text)
     };
     let Some(certificate) = Certificate::from_pem(identity.cert_pem.as_bytes()) else {
@@ -174,6 +189,19 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
             kontiki_output::reveal(text);
             Ok(())
         }
+    }
+}
+
+async fn servers(arguments: &Arguments, cluster: &Cluster) -> Result<Vec<String>> {
+    if !arguments.servers.is_empty() {
+        return Ok(arguments.servers.clone());
+    }
+
+    match cluster.server.shared_url() {
+        Some(url) => Ok(vec![url]),
+        // Such a kubeconfig is for somebody else's machine.
+        None if arguments.namespace.is_some() => advertised_servers(&cluster.api().await?).await,
+        None => Ok(vec![LOCAL_URL.to_owned()]),
     }
 }
 

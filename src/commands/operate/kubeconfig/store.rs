@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use kontiki_admin::etcd::Access;
 use kontiki_admin::layout::SERVER_DIR;
 use kontiki_admin::{kubeconfig, local};
@@ -95,6 +95,15 @@ impl Cluster {
             }
         }
         Ok(Storage::over(self.access.connect(last.trim()).await?))
+    }
+
+    /// The administrator's access to the API of the same cluster.
+    pub async fn api(&self) -> Result<kube::Client> {
+        ensure!(
+            !self.is_remote(),
+            "--namespace needs the API: run this command on a server"
+        );
+        self.server.api().await
     }
 
     /// The cluster with `user` logged in to its store, if that is what `--user` meant before it

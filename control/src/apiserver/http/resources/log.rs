@@ -1,10 +1,13 @@
 //! `pods/log`: forwards the request to the node agent that runs the pod.
+//!
+//! With the parameter [`TIMELINE`], the answer is the stages of the pod's start, for `kontiki trace`.
 
 use axum::body::Body;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use kontiki_kinds::verbs::list::{Query, number};
+use kontiki_rules::annotations::TIMELINE;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
@@ -42,6 +45,13 @@ impl Resources {
             return Ok(respond::text(StatusCode::OK, ""));
         }
 
+        // Whoever may read a pod's log may know how it started. `nodes/proxy` would allow far more.
+        if call.query.param(TIMELINE).is_some() {
+            let uid = escaped(typed::metadata(&pod).uid());
+            let timeline = self.ask_for_log(node_name, format!("/pods/{uid}/timeline"));
+            return timeline.await;
+        }
+
         let mut uri = format!(
             "/containerLogs/{}/{}/{container}",
             key.namespace.unwrap_or_default(),
@@ -58,6 +68,14 @@ impl Resources {
 
         // A kubelet serves no WebSocket here.
         let handshake = Handshake::of_log(&call.headers)?;
+        let answer = self.ask_for_log(node_name, uri).await?;
+        Ok(match handshake {
+            Some(handshake) => handshake.accept(answer),
+            None => answer,
+        })
+    }
+
+    async fn ask_for_log(&self, node_name: &str, uri: String) -> HandlerResult {
         let request = Request::get(uri)
             .body(Body::empty())
             .map_err(ApiError::internal)?;
@@ -70,11 +88,7 @@ impl Resources {
         answer
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-
-        Ok(match handshake {
-            Some(handshake) => handshake.accept(answer),
-            None => answer,
-        })
+        Ok(answer)
     }
 }
 
