@@ -1,4 +1,5 @@
 //! Runs the files in `examples/`. The demonstration runs `pod.yaml`.
 
 mod lock;
+mod restic;
 mod visits;

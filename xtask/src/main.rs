@@ -89,7 +89,8 @@ cargo xtask <command>
   kubelet-test     follow docs/guide/kubelet.md with a stock kubelet, kube-proxy and containerd (needs Go and micromamba)
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
-  s3-test  save and restore backups through SeaweedFS from conda-forge; takes a program other than this tree's
+  s3-test  save and restore backups, and with restic a volume, through SeaweedFS from conda-forge; takes a program other
+           than this tree's
   conformance      run Kubernetes' conformance suite, or the specs whose names match a regular expression; with
                    --beyond, further specs of five groups; with --dra, those of dynamic resource allocation; with
                    --program, against that program (needs Go)

@@ -95,6 +95,8 @@ pub const TRAEFIK: &str = "traefik=3.6.12";
 
 /// kubelet and kube-proxy, on conda-forge.
 pub const KUBELET: &str = "kubernetes-node=1.34.3";
+/// The release of the image in `examples/visits-backup`.
+pub const RESTIC: &str = "restic=0.18.1";
 /// The control plane of the same release.
 pub const KUBERNETES_SERVER: &str = "kubernetes-server=1.34.3";
 

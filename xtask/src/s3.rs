@@ -1,13 +1,14 @@
 //! `cargo xtask s3-test` saves and restores backups through a real S3 server: SeaweedFS, from
 //! conda-forge.
 //!
-//! The work is done in `tests/s3`.
+//! The work is done in `tests/s3`. `tests/examples/restic.rs` then does the same for the data of a
+//! volume, always with this tree's program.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::process::{Failure, on_path, path_with_tools, run, workspace};
-use crate::{pinned, programs, setup};
+use crate::{pinned, programs, setup, test, tiers};
 
 /// `cargo xtask s3-test [PROGRAM]`
 pub fn test(rest: &[String]) -> Result<(), Failure> {
@@ -43,5 +44,7 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     run(command
         .arg(workspace().join("tests/s3/seaweedfs.sh"))
         .arg(program)
-        .env("PATH", path))
+        .env("PATH", path))?;
+
+    test::command(&[tiers::RESTIC.to_owned()])
 }

@@ -163,6 +163,18 @@ impl Selection {
                 pinned::from_conda_forge(pinned::KUBELET, "kubelet")?,
             ));
         }
+        if has(tiers::RESTIC) {
+            variables.extend([
+                (
+                    "KONTIKI_RESTIC",
+                    pinned::from_conda_forge(pinned::RESTIC, "restic")?,
+                ),
+                (
+                    "KONTIKI_SEAWEEDFS",
+                    pinned::from_conda_forge("seaweedfs", "weed")?,
+                ),
+            ]);
+        }
         if has(tiers::IDENTITIES) && on_path("go").is_some() {
             variables.push((
                 "KONTIKI_KUBERNETES",

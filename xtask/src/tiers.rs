@@ -33,6 +33,8 @@ pub const ETCD_GO: &str = "e2e clients::etcd_go::every_release_";
 pub const PATRONI: &str = "e2e clients::patroni::";
 /// Tests that need a kubelet, kube-proxy and containerd.
 pub const KUBELET: &str = "e2e kubernetes::stock_kubelet::";
+/// Tests that need restic and SeaweedFS.
+pub const RESTIC: &str = "e2e examples::restic::";
 /// Tests of the programs in `examples/`, which have to be built first.
 pub const GO_EXAMPLE: &str = "e2e examples::lock::go_";
 pub const RUST_EXAMPLE: &str = "e2e examples::lock::rust_";
@@ -41,7 +43,7 @@ const FAILOVER_SPEED: &str = "e2e kubernetes::failover::speed::";
 const SERVICES_SPEED: &str = "node-agent/runtime services::one_change_among_thousands_";
 
 /// Tests of neither tier: they run when a command or a filter names them.
-const ON_REQUEST: &[&str] = &[ETCD_GO, PATRONI, KUBELET];
+const ON_REQUEST: &[&str] = &[ETCD_GO, PATRONI, KUBELET, RESTIC];
 
 /// The slow tier. `release-check` runs all of it, and CI only the [`GUARDS`].
 const SLOW: &[&str] = &[
@@ -138,11 +140,13 @@ const GUARDS: &[&str] = &[
     "e2e kubernetes::node::registry::",
     "e2e kubernetes::outside_services::",
     "e2e kubernetes::server_flags::",
+    "e2e operations::colleague::",
     "e2e program::hostile_clients::strangers::",
     "e2e store::etcdctl_auth::",
     "e2e store::tls::",
     // What every new user does.
     "e2e kubernetes::first_hour::",
+    "e2e operations::restarts::",
     // All that guards stored data and acknowledged writes.
     "e2e compatibility::",
     "e2e kubernetes::devices::a_cdi_",

@@ -31,6 +31,7 @@ mod swap;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod volumes;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -219,7 +220,12 @@ impl Save {
         };
 
         match server.store().await {
-            Ok(store) => save_and_print(store, options).await?,
+            Ok(store) => {
+                save_and_print(store, options).await?;
+                if let Some(uncovered) = volumes::uncovered(server).await {
+                    eprintln!("{uncovered}");
+                }
+            }
             Err(unreachable) => {
                 // If the data cannot be locked, the server may be running: report why it was
                 // unreachable.

@@ -40,3 +40,7 @@ pub(crate) const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const S3_RETRIES_MAX: usize = 3;
 /// A larger response of S3 is an error.
 pub(crate) const S3_RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// `backup save` names so many of the claims whose data it lacks, and counts the others.
+pub(crate) const CLAIMS_NAMED_MAX: usize = 10;
+/// It waits this long for their list.
+pub(crate) const CLAIMS_TIMEOUT: Duration = Duration::from_secs(3);
