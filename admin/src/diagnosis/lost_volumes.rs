@@ -2,9 +2,8 @@
 
 use kontiki_schema::typed::{self, core_v1};
 
-use super::culprit::Suspect;
 use super::snapshot::{Snapshot, condition};
-use super::{Cause, Name, Trouble, claims};
+use super::{Cause, Trouble, claims};
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -31,8 +30,8 @@ pub(super) fn trouble(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trou
             "The data of its claim {claim} is on the node {host}, which {state}. {repair}, or start \
              without the data: `kubectl -n {namespace} delete --wait=false pvc/{claim} pod/{pod}`"
         );
-        let deletion = Suspect::Deleted(Name::new("Node", "", host));
-        Some(Trouble::new(Cause::LostVolume, sentence).suspecting([deletion]))
+        // The deletion of the Node is no suspect, because its undo would bring back no data.
+        Some(Trouble::new(Cause::LostVolume, sentence))
     })
 }
 
