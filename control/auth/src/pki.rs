@@ -165,7 +165,7 @@ impl ClusterPki {
             Some(keys) => keys,
             None => ClusterKeys::create()?,
         };
-        let keys = proposal.store_if_absent(store).await?;
+        let keys = proposal.store_if_absent(store, folder).await?;
         keys.cache(folder)?;
         Self::from_keys(keys, lifetime)
     }

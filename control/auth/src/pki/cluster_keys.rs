@@ -19,7 +19,8 @@ use tonic::codegen::{Body as HttpBody, Bytes, StdError};
 use super::ca::CaKeyPair;
 use super::keys::private_folder;
 use super::kubeconfig::write_private;
-use super::{CLUSTER_CA_NAME, PkiError};
+use super::{CLUSTER_CA_NAME, CertificateAuthority, PkiError, SigningKey};
+use crate::limits::CERTIFICATE_LIFETIME;
 
 const CA_CERT: &str = "ca.crt";
 const CA_CHAIN: &str = "ca-chain.crt";
@@ -137,10 +138,12 @@ impl ClusterKeys {
         stored_keys(store.txn(read).await?.into_inner())
     }
 
-    /// Stores these keys unless the store already has some, and returns the stored ones.
+    /// Stores these keys unless the store already has some, and returns the stored ones. Stored
+    /// keys replace the files in `folder` at each start, so unusable ones must never get there.
     pub(super) async fn store_if_absent<T: StoreTransport>(
         self,
         mut store: KvClient<T>,
+        folder: &Path,
     ) -> Result<Self, PkiError> {
         // Read first: a full store refuses every transaction that may write.
         let read = TxnRequest {
@@ -152,12 +155,26 @@ impl ClusterKeys {
             stored => return stored,
         }
 
+        self.check(folder)?;
         let answer = store.txn(self.create_if_absent()).await?.into_inner();
         if answer.succeeded {
             Ok(self)
         } else {
             stored_keys(answer)
         }
+    }
+
+    fn check(&self, folder: &Path) -> Result<(), PkiError> {
+        let unusable = |name: &str, error: PkiError| PkiError::File {
+            path: folder.join(name),
+            source: io::Error::new(io::ErrorKind::InvalidData, error),
+        };
+
+        SigningKey::from_pem(&self.service_account_key)
+            .map_err(|error| unusable(SERVICE_ACCOUNT_KEY, error.into()))?;
+        CertificateAuthority::new(&self.authority(), &self.ca_chain, CERTIFICATE_LIFETIME)
+            .map_err(|error| unusable(&format!("{CA_CERT} or {CA_KEY}"), error))?;
+        Ok(())
     }
 
     fn create_if_absent(&self) -> TxnRequest {
