@@ -4,6 +4,7 @@ mod api_address;
 mod backup;
 mod colleague;
 mod drill;
+mod foreign_data;
 mod identity;
 mod inspect;
 mod keys;

@@ -338,6 +338,23 @@ impl Source for Contents<'_> {
     }
 }
 
+/// Fails for the snapshot of a cluster whose objects kube-apiserver has stored as Protocol Buffers.
+/// A server would start with it, and find none of them.
+pub(crate) fn ensure_own_objects(snapshot: &dyn Source) -> Result<()> {
+    // One stray object must not prevent a restore, so only one that every cluster has decides.
+    const DEFAULT_NAMESPACE: &[u8] = b"/registry/namespaces/default";
+    const PROTOBUF_MAGIC: &[u8] = b"k8s\0";
+
+    let namespace = status::value(&Db::open(snapshot)?, DEFAULT_NAMESPACE)?;
+    ensure!(
+        !namespace.is_some_and(|value| value.starts_with(PROTOBUF_MAGIC)),
+        "kube-apiserver has written its objects, and a Kontiki server cannot read them. To keep that \
+         control plane, restore it for `kontiki store` with `kontiki snapshot restore`. To move the \
+         objects, apply their manifests to a new cluster"
+    );
+    Ok(())
+}
+
 /// Checks the checksum and every page of a snapshot. Returns its revision.
 pub(crate) fn verify_snapshot(snapshot: &dyn Source) -> Result<i64> {
     trailer::verify(snapshot)?;

@@ -24,7 +24,6 @@ use kontiki_store::url::Url;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 
-use super::file::verify_snapshot;
 use super::settings::Destination;
 use super::source::{Choice, Input};
 use super::swap;
@@ -103,8 +102,7 @@ impl Arguments {
         let peers = identity::initial_peers(&name, &parsed, "")?;
 
         eprintln!("Verifying {}", escaped(&input.title));
-        let revision = verify_snapshot(&*input.snapshot)
-            .with_context(|| format!("cannot use {}", input.title))?;
+        let revision = input.verify()?;
 
         let mut plan = plan(input, revision, &format!("{name} ({urls})"), data_dir);
         plan += &running_servers(input, data_dir).await;

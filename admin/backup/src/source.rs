@@ -9,7 +9,7 @@ use kontiki_rules::text::escaped;
 use kontiki_store::bolt::{Db, Source, trailer};
 
 use super::catalog::{self, Name};
-use super::file::{Backup, Keys, Manifest, is_backup};
+use super::file::{Backup, Keys, Manifest, ensure_own_objects, is_backup, verify_snapshot};
 use super::s3::{self, Bucket};
 use super::settings::{Destination, Record};
 use super::{Progress, list};
@@ -40,6 +40,18 @@ pub(crate) struct Input<'a> {
     pub manifest: Option<&'a Manifest>,
     /// Where it comes from, and what it says about itself.
     pub title: String,
+}
+
+impl Input<'_> {
+    /// Fails unless a server can use the snapshot. Returns its revision.
+    pub(crate) fn verify(&self) -> Result<i64> {
+        let unusable = || format!("cannot use {}", self.title);
+        let revision = verify_snapshot(&*self.snapshot).with_context(unusable)?;
+        if self.manifest.is_none() {
+            ensure_own_objects(&*self.snapshot).with_context(unusable)?;
+        }
+        Ok(revision)
+    }
 }
 
 impl Choice {

@@ -18,7 +18,6 @@ use kontiki_store::edge::{self, EdgeConfig};
 use kontiki_store::member::Peer;
 use kontiki_store::restore::Restore;
 
-use super::file::verify_snapshot;
 use super::restore::unpack;
 use super::settings::Destination;
 use super::source::{Choice, Input};
@@ -44,8 +43,7 @@ impl Arguments {
         let opened = self.choice.open(&self.destination, data_dir).await?;
         let input = opened.input()?;
         eprintln!("Verifying {}", escaped(&input.title));
-        let revision = verify_snapshot(&*input.snapshot)
-            .with_context(|| format!("cannot use {}", input.title))?;
+        let revision = input.verify()?;
 
         let inventory = self.restore_and_read(&input, data_dir).await?;
         print(report(&inventory));

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
+use bytes::Bytes;
 use kontiki_api::mvccpb::KeyValue;
 use prost::Message;
 use serde::Serialize;
@@ -79,6 +80,31 @@ pub fn status<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<Status, BoltError> {
 
     status.total_key = live.len() as u64;
     Ok(status)
+}
+
+/// The value of a key at the snapshot's revision. Reads all records.
+///
+/// # Errors
+/// When the file is damaged or not etcd's.
+pub fn value<S: Source + ?Sized>(db: &Db<'_, S>, key: &[u8]) -> Result<Option<Bytes>, BoltError> {
+    let mut latest = None;
+    let Some(bucket) = db.bucket(&db.root(), KEY.as_bytes())? else {
+        return Ok(None);
+    };
+
+    db.walk(&bucket, &mut |revision, record| {
+        if let Value::Plain(record) = record
+            && let Ok(record) = KeyValue::decode(record)
+            && record.key == key
+        {
+            latest = match schema::parse_revision(KEY, revision)? {
+                (_, Kind::Put) => Some(record.value),
+                (_, Kind::Delete) => None,
+            };
+        }
+        Ok::<_, BoltError>(Step::Next)
+    })?;
+    Ok(latest)
 }
 
 /// The members of the cluster that the snapshot was taken from. Entries that are not etcd's are
