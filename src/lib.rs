@@ -19,6 +19,7 @@ extern crate kontiki_output;
 mod commands;
 mod help;
 mod process;
+mod upgrade;
 mod version;
 
 use std::ffi::OsString;
@@ -115,6 +116,12 @@ enum Command {
     /// Replace the cluster's CAs, token key and encryption key without downtime. Also turns
     /// encryption of Secrets on.
     Rotate(rotate::Arguments),
+    /// Take a new release through the whole cluster, one machine at a time. A machine that is not
+    /// healthy with it returns to the old program.
+    Upgrade(commands::operate::upgrade::Arguments),
+    /// Do the work of `kontiki upgrade` on one machine.
+    #[command(hide = true)]
+    UpgradeHelper(upgrade::helper::Arguments),
     /// Save, inspect and restore snapshots of the store.
     Snapshot(snapshot::Arguments),
     /// Print the completion script of a shell.
@@ -229,6 +236,8 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         }
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Rotate(arguments) => rotate::run(&arguments),
+        Command::Upgrade(arguments) => commands::operate::upgrade::run(&arguments),
+        Command::UpgradeHelper(arguments) => upgrade::helper::run(&arguments),
         Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Completion(arguments) => {
             completion::run(&arguments);

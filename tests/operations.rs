@@ -13,3 +13,4 @@ mod lock_out;
 mod lost_store;
 mod nodes;
 mod restarts;
+mod upgrade;

@@ -571,6 +571,14 @@ impl Running {
         self.http.monitoring().set_survey(Arc::new(survey));
     }
 
+    /// Lets `handler` answer the messages that administrators send to `/kontiki/v1/upgrade`.
+    pub fn set_upgrade_handler(
+        &self,
+        handler: impl Fn(bytes::Bytes) -> BoxFuture<'static, serde_json::Value> + Send + Sync + 'static,
+    ) {
+        self.http.upgrades().set_handler(Arc::new(handler));
+    }
+
     /// Waits until a task has ended that the control plane cannot do without. The program should
     /// then exit, so that another server takes over and this one is restarted.
     pub async fn failed(&self) -> TaskFailure {

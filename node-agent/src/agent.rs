@@ -257,7 +257,8 @@ impl Agent {
             sessions,
             usage.clone(),
         )
-        .await?;
+        .await?
+        .with_upgrades(config.upgrade_handler.clone());
 
         let network = NetworkReports::default();
         let (pressures, pressures_now) = watch::channel(Vec::new());

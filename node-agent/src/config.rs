@@ -6,10 +6,14 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Taint;
 use kontiki_rules::network::{Network, Networks};
+use serde_json::Value;
 use tokio::sync::watch;
 
 use self::flags::Reserved;
@@ -94,6 +98,18 @@ pub struct AgentConfig {
     /// the node goes on serving while the agent restarts. `None` ends DNS and Ingresses with the
     /// agent.
     pub data_plane_arguments: Option<Vec<String>>,
+    /// Without one, the agent does not serve `kontiki upgrade`.
+    pub upgrade_handler: Option<UpgradeHandler>,
+}
+
+/// Answers the messages that administrators send to `/kontiki/v1/upgrade`.
+#[derive(Clone)]
+pub struct UpgradeHandler(pub Arc<dyn Fn(Bytes) -> BoxFuture<'static, Value> + Send + Sync>);
+
+impl std::fmt::Debug for UpgradeHandler {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("UpgradeHandler")
+    }
 }
 
 /// Capacity to report instead of the detected one.
@@ -170,6 +186,7 @@ impl AgentConfig {
             manifest_dir: None,
             shim_command: None,
             data_plane_arguments: None,
+            upgrade_handler: None,
             node_name,
         }
     }

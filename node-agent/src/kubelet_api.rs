@@ -15,6 +15,7 @@ pub(crate) mod streaming;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 mod usage;
 
 use std::net::SocketAddr;

@@ -8,3 +8,4 @@ pub mod rotate;
 pub mod snapshot;
 pub mod token;
 pub mod undo;
+pub mod upgrade;

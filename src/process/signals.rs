@@ -1,9 +1,10 @@
 //! Graceful shutdown on SIGINT and SIGTERM, and restarts.
 
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use anyhow::{Context, Result};
 use tokio::signal::unix::{SignalKind, signal};
@@ -16,6 +17,9 @@ static FIRST: OnceLock<SignalKind> = OnceLock::new();
 
 /// Set when the program ends only to start again.
 static MUST_RESTART: AtomicBool = AtomicBool::new(false);
+
+/// The program that an upgrade has chosen for the restart.
+static NEXT_PROGRAM: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 /// The kernel sends the parent death signal once for each thread of the parent.
 static ENDS_WITH_PARENT: AtomicBool = AtomicBool::new(false);
@@ -112,6 +116,12 @@ pub fn restart(shutdown: &CancellationToken) {
     shutdown.cancel();
 }
 
+/// Like [`restart`], but starts another program, with the same arguments.
+pub fn restart_with(program: PathBuf, shutdown: &CancellationToken) {
+    *NEXT_PROGRAM.lock().unwrap_or_else(PoisonError::into_inner) = Some(program);
+    restart(shutdown);
+}
+
 /// Whether the shutdown is one of [`restart`], and no signal has come since.
 pub fn is_restarting() -> bool {
     MUST_RESTART.load(Ordering::Relaxed) && FIRST.get().is_none()
@@ -119,15 +129,25 @@ pub fn is_restarting() -> bool {
 
 /// Returns only if the program cannot be executed.
 pub fn execute_again() -> anyhow::Error {
-    logging::flush();
+    let next = NEXT_PROGRAM
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .take();
+    if let Some(next) = next {
+        tracing::error!("{:#}: starting this program again", execute(next));
+    }
+
     // After an upgrade, the running file has no name.
     let program = std::env::current_exe()
         .ok()
         .filter(|program| program.exists());
-    let mut command =
-        std::process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    execute(program.unwrap_or_else(|| "/proc/self/exe".into()))
+}
+
+fn execute(program: PathBuf) -> anyhow::Error {
+    logging::flush();
     let mut words = std::env::args_os();
-    let error = command
+    let error = std::process::Command::new(program)
         .arg0(words.next().unwrap_or_default())
         .args(words)
         .exec();

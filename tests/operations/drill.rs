@@ -20,6 +20,7 @@ mod overlaps;
 mod plan;
 mod runs;
 mod status;
+mod upgrading;
 
 use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

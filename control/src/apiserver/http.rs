@@ -30,6 +30,7 @@ mod respond;
 mod route;
 mod seats;
 mod undo;
+mod upgrade;
 mod websocket;
 mod yaml;
 
@@ -65,6 +66,7 @@ pub(crate) use self::join::JoinConfig;
 use self::join::Joins;
 use self::monitoring::Monitoring;
 use self::resources::Resources;
+use self::upgrade::Upgrades;
 use super::api::{Api, Undecryptable, WriteOptions, core_kind};
 use super::audit::AuditLog;
 use super::authorizers::Chain;
@@ -158,6 +160,7 @@ struct Inner {
     gate: Arc<Gate>,
     aggregator: Arc<Aggregator>,
     monitoring: Arc<Monitoring>,
+    upgrades: Upgrades,
     resources: Resources,
     documents: Documents,
     joins: Joins,
@@ -321,6 +324,7 @@ impl HttpServer {
             gate,
             aggregator,
             monitoring,
+            upgrades: Upgrades::default(),
             resources,
             documents,
             audit,
@@ -341,6 +345,10 @@ impl HttpServer {
 
     pub(crate) fn seats(&self) -> Arc<seats::SeatQueue> {
         self.inner.seats.clone()
+    }
+
+    pub(crate) fn upgrades(&self) -> &Upgrades {
+        &self.inner.upgrades
     }
 
     pub(crate) fn monitoring(&self) -> &Monitoring {

@@ -30,6 +30,7 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use super::upgrade::Administrator;
 use crate::limits::{
     CERTIFICATE_REVIEW_INTERVAL, REVIEW_TIMEOUT, REVIEWS_AT_ONCE, TOKEN_BYTES_MAX,
 };
@@ -106,7 +107,7 @@ pub(super) async fn check(
     request: Request,
     next: Next,
 ) -> Response {
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     let verdict = tokio::time::timeout(
         REVIEW_TIMEOUT,
         client.reviewer.decide(client.certified.as_ref(), &head),
@@ -118,6 +119,11 @@ pub(super) async fn check(
 
     if let Some(account) = head.extensions.get::<Arc<Account>>() {
         account.trust();
+    }
+    if let Some((_, user)) = &client.certified
+        && let Some(administrator) = Administrator::of(user)
+    {
+        head.extensions.insert(administrator);
     }
     // Logs, exec, attach and port-forward are among the paths that only `proxy` permits.
     if permission(&head.method, head.uri.path()).1 == ["proxy"] {

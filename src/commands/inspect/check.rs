@@ -3,7 +3,7 @@
 //! On a machine of a cluster it also tests the others: [`machines`] finds them, [`probe`] measures,
 //! and [`verdict`] judges.
 
-mod machines;
+pub mod machines;
 mod probe;
 mod verdict;
 

@@ -18,7 +18,7 @@ use kontiki_admin::{local, machine, net};
 use kontiki_data_dir::format;
 use kontiki_node_agent::agent;
 use kontiki_node_agent::agent::{AgentError, ClusterAccess};
-use kontiki_node_agent::config::{AgentConfig, Mode, PodLimits, flags};
+use kontiki_node_agent::config::{AgentConfig, Mode, PodLimits, UpgradeHandler, flags};
 use kontiki_node_agent::eviction::images::Policy;
 use kontiki_node_agent::eviction::threshold;
 use kontiki_node_agent::eviction::threshold::Thresholds;
@@ -190,6 +190,8 @@ pub struct Arguments {
     image: Vec<String>,
     #[command(flatten)]
     registries: image::registries::Arguments,
+    #[command(flatten)]
+    upgrade: crate::upgrade::endpoint::Flags,
     /// Seconds that pods get to stop when systemd shuts the machine down; 0 leaves them to systemd.
     #[arg(long, default_value_t = 30)]
     shutdown_grace_period: u32,
@@ -319,6 +321,9 @@ impl Arguments {
     }
 
     async fn config(&self, shutdown: &CancellationToken) -> Result<AgentConfig> {
+        let upgrades = self
+            .upgrade
+            .endpoint(&self.data_dir, self.end_with_parent, shutdown)?;
         let (node_name, cluster, renewal) = self.identity().await?;
         let lost = LostAddress::open(&self.data_dir);
         let address = match self.address {
@@ -348,6 +353,7 @@ impl Arguments {
 
         let mut config = AgentConfig::new(node_name, &self.data_dir, &self.run_dir, cluster);
         config.version = crate::version::VERSION;
+        config.upgrade_handler = Some(UpgradeHandler(Arc::new(upgrades.handler())));
         config.cgroup_parent.clone_from(&self.cgroup_parent);
         config.data_plane_arguments =
             (!self.remove_pods_at_exit).then(|| data_plane::arguments(&self.log_level));

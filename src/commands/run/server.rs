@@ -73,6 +73,8 @@ pub struct Arguments {
     #[command(flatten)]
     file: config_file::Flags,
     #[command(flatten)]
+    upgrade: crate::upgrade::endpoint::Flags,
+    #[command(flatten)]
     backup: kontiki_backup::Schedule,
     #[command(flatten)]
     store: self::etcd_flags::Flags,
@@ -180,6 +182,9 @@ impl Arguments {
         } else {
             SERVER_DIR
         });
+        let upgrades = self
+            .upgrade
+            .endpoint(&data_dir, self.control.end_with_parent, &shutdown)?;
         let host_name = net::host_name()?;
         let place = AdvertisedAddress::find(&self.place, self.join.url(), &data_dir, &shutdown)?;
         self.backup.check()?;
@@ -277,6 +282,7 @@ impl Arguments {
             Ok(Some(control)) => {
                 member_hooks::serve_metrics(&control, &member, &edge);
                 member_hooks::serve_status(&control, &membership.data_dir);
+                control.set_upgrade_handler(upgrades.handler());
                 waiting.abort();
                 let holding =
                     api_address::hold_while_leading(control.api_address(), leads(&member));

@@ -53,6 +53,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let _lock = local::lock(dir)?;
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
+        crate::upgrade::service::follow_signals(&shutdown)?;
         let is_first_start = !dir.join(SERVER).join("member").exists();
         let up = Up {
             arguments,

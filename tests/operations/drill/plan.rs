@@ -9,7 +9,7 @@ use super::clients::Promise::{self, Everything, Nothing, Writes};
 use super::disk::FileSystem;
 use super::fault::Fault;
 use super::lab::{Lab, NAMES, TIMEOUT, others};
-use super::{accidents, clock, gray, operations, overlaps, status};
+use super::{accidents, clock, gray, operations, overlaps, status, upgrading};
 use crate::support::wait_for;
 use Target::{Follower, Leader};
 
@@ -36,6 +36,8 @@ const STEPS: &[Step] = &[
     step("remove", FOUNDER, Everything, operations::remove),
     step("reset", FOUNDER, Everything, operations::reset),
     step("rotate", FOUNDER, Everything, operations::rotate),
+    step("upgrade", FOUNDER, Everything, upgrading::upgrade),
+    step("power-loss-in-upgrade", Follower, Nothing, upgrading::lose_power_in_upgrade),
 
     step("large-packets-lost", Leader, Everything, |lab, at| gray::endure(lab, at, Fault::LargePacketsLost)),
     // A node behind a slow link may stay Ready, and then its replica answers slowly.

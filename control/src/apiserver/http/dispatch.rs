@@ -173,6 +173,12 @@ impl HttpServer {
         }
 
         if let Some(what) = uri.path().strip_prefix(messages::PATH_PREFIX) {
+            if (what, &parts.method) == ("upgrade", &Method::POST) {
+                drop(parts.headers);
+                let answer = self.upgrades().answer(&user, &exchange.peer, body);
+                return answer.boxed().await;
+            }
+
             // Anybody may ask to join, and could make us keep large headers while the body stalls.
             drop(parts.headers);
             // Read the body before taking a seat. Otherwise clients that never finish their

@@ -109,7 +109,7 @@ async fn targets_of_server(
 }
 
 /// With the node's name.
-fn agent_url(node: &Node) -> Option<(String, http::Uri)> {
+pub fn agent_url(node: &Node) -> Option<(String, http::Uri)> {
     let NodeRow { name, address, .. } = NodeRow::of(node);
     let endpoints = node.status.as_ref()?.daemon_endpoints.as_ref()?;
     let port = endpoints.kubelet_endpoint.as_ref()?.port.try_into().ok()?;

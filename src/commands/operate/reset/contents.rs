@@ -20,6 +20,7 @@ const OF_BOTH: &[&str] = &[
     identity::FILE,
     local::BEING_RESET,
     LOST_ADDRESS_FILE,
+    "upgrade",
 ];
 const OF_SERVER: &[&str] = &[
     ADDRESS_FILE,

@@ -34,7 +34,7 @@ const COMMON: [&str; 18] = [
     "help-all",
 ];
 /// Flags of both that mean the same. The others of both are the server's.
-const SHARED: [&str; 1] = ["address"];
+const SHARED: [&str; 2] = ["address", "no-upgrade"];
 /// Flags of the parts that make no sense here.
 const LEFT_OUT: [&str; 5] = [
     "data-dir",

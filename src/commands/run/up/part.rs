@@ -94,7 +94,8 @@ impl Part {
             return Ok(None);
         }
 
-        let mut command = tokio::process::Command::new(&self.program);
+        let program = crate::upgrade::program::for_children(&self.program);
+        let mut command = tokio::process::Command::new(program);
         command
             .args([self.name, "--end-with-parent"])
             .args(flags)

@@ -1,0 +1,108 @@
+use expect_test::expect;
+
+use super::Role::{Agent, Server};
+use super::*;
+use crate::upgrade::message::Progress;
+
+fn digest(digit: &str) -> Digest {
+    Digest::parse(&digit.repeat(64)).unwrap()
+}
+
+fn new() -> Digest {
+    digest("1")
+}
+
+fn part(role: Role, name: &str) -> Part {
+    Part {
+        role,
+        name: name.to_owned(),
+    }
+}
+
+/// A part of the service in `dir`, which runs the old program unless `change` says otherwise.
+fn reply(role: Role, name: &str, dir: &str, change: impl Fn(&mut Standing)) -> (Part, Reply) {
+    let mut standing = Standing {
+        installation: Installation {
+            host_name: name.to_owned(),
+            boot_id: String::new(),
+            program: "/usr/bin/kontiki".into(),
+        },
+        service: ServiceId(dir.into()),
+        version: "0.5.0".to_owned(),
+        installed: digest("0"),
+        owner: None,
+        exemption: None,
+        on_trial: None,
+        progress: Progress {
+            runs: Runs::Installed,
+            is_guarded: false,
+            is_installing: false,
+            failure: None,
+        },
+    };
+    change(&mut standing);
+    (part(role, name), Reply::Standing(Box::new(standing)))
+}
+
+#[test]
+fn each_machine_gets_the_course_that_its_state_asks_for() {
+    let replies = vec![
+        reply(Server, "old", "up", |_| {}),
+        reply(Server, "shared", "server", |_| {}),
+        (part(Server, "ancient"), Reply::Older),
+        reply(Agent, "old", "up", |_| {}),
+        reply(Agent, "shared", "agent", |it| {
+            it.exemption = Some("it opts out".to_owned())
+        }),
+        (part(Agent, "ancient"), Reply::Older),
+        (part(Agent, "kubelet"), Reply::Foreign),
+        reply(Agent, "done", "agent", |it| it.installed = new()),
+        reply(Agent, "not-restarted", "agent", |it| {
+            it.installed = new();
+            it.progress.runs = Runs::Other;
+        }),
+        reply(Agent, "half-configured", "agent", |it| {
+            it.installed = new();
+            it.progress.is_installing = true;
+        }),
+        reply(Agent, "on-trial", "agent", |it| it.on_trial = Some(new())),
+        reply(Agent, "fedora", "agent", |it| {
+            it.owner = Some(Owner::Other {
+                manager: "rpm".to_owned(),
+            })
+        }),
+    ];
+
+    let plan = Plan::new(replies, &new()).unwrap();
+    expect![[r#""#]].assert_eq(&format!(
+        "{plan}{}{}",
+        plan.conclusion(),
+        plan.manual_steps()
+    ));
+}
+
+#[test]
+fn the_trial_of_another_program_stops_the_upgrade() {
+    let busy = reply(Agent, "busy", "agent", |it| it.on_trial = Some(digest("2")));
+
+    let refusal = Plan::new(vec![busy], &new()).err().unwrap();
+    assert!(refusal.to_string().contains("another program"));
+}
+
+#[test]
+fn whoever_leads_at_the_time_comes_last() {
+    let replies = [
+        (Server, "a"),
+        (Server, "b"),
+        (Server, "c"),
+        (Agent, "a"),
+        (Agent, "worker"),
+    ];
+    let replies = replies.map(|(role, name)| reply(role, name, "up", |_| {}));
+    let plan = Plan::new(replies.into(), &new()).unwrap();
+
+    let mut waiting = plan.machines_with(&Course::Upgrade);
+    let order = ["a", "c", "c", "c"].map(|leader| &take_next(&mut waiting, Some(leader)).name);
+    assert_eq!(order, ["b", "a", "worker", "c"]);
+    assert!(waiting.is_empty());
+}

@@ -1,0 +1,109 @@
+//! Gets the package from a file or a URL, and verifies its checksum.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use http::Uri;
+use http::header::LOCATION;
+use http_body_util::{BodyExt as _, Empty};
+use kontiki_admin::local;
+use kontiki_http_client::{Client, Connector, Pooling, Proxies, url};
+use tempfile::NamedTempFile;
+use tokio::time::timeout;
+
+use crate::upgrade::limits::{DOWNLOAD_REDIRECTS_MAX, DOWNLOAD_SILENCE_MAX, PACKAGE_BYTES_MAX};
+use crate::upgrade::package::{Digest, extract_program};
+
+pub struct Package {
+    pub file: PathBuf,
+    pub digest: Digest,
+    /// The checksum of the program in it.
+    pub program: Digest,
+    _download: Option<NamedTempFile>,
+}
+
+impl Package {
+    pub async fn get(source: &str, checksum: Option<&Digest>) -> Result<Self> {
+        let (file, expected, download) =
+            if source.starts_with("http://") || source.starts_with("https://") {
+                // Whoever can change the download can change a checksum beside it too.
+                let expected = checksum.context("a URL needs --sha256")?;
+                let url: Uri = source.parse().context("invalid URL")?;
+                let shown = url::redacted(&url);
+
+                println!("Downloading {shown}");
+                let download = download(url)
+                    .await
+                    .with_context(|| format!("cannot download {shown}"))?;
+                (download.path().to_owned(), expected.clone(), Some(download))
+            } else {
+                let file = PathBuf::from(source);
+                ensure!(file.is_file(), "{source} is not a file");
+                let expected = checksum
+                    .cloned()
+                    .map_or_else(|| checksum_beside(&file), Ok)?;
+                (file, expected, None)
+            };
+
+        let digest = Digest::of_file(&file)?;
+        ensure!(
+            digest == expected,
+            "the package is damaged or incomplete: its checksum is {digest}, not {expected}"
+        );
+        Ok(Self {
+            program: extract_program(&file, &mut std::io::sink())?,
+            file,
+            digest,
+            _download: download,
+        })
+    }
+}
+
+/// Reads the output of `sha256sum`.
+fn checksum_beside(package: &Path) -> Result<Digest> {
+    let file = package.with_added_extension("sha256");
+    let text = local::read_text(&file).map_err(anyhow::Error::msg);
+    let text = text.with_context(|| format!("without --sha256, this needs {}", file.display()))?;
+
+    let mut checksums = text.split_whitespace().map(Digest::parse);
+    checksums
+        .find_map(Result::ok)
+        .with_context(|| format!("{} holds no SHA-256 checksum", file.display()))
+}
+
+async fn download(mut url: Uri) -> Result<NamedTempFile> {
+    let connector = Connector::trusting_the_system(Proxies::from_environment());
+    let client = Client::new(connector, Pooling::NONE);
+
+    for _ in 0..=DOWNLOAD_REDIRECTS_MAX {
+        let request = http::Request::get(&url).body(Empty::<Bytes>::new())?;
+        let response = timeout(DOWNLOAD_SILENCE_MAX, client.send(request)).await;
+        let response = response.context("the server does not answer")??;
+
+        let status = response.status();
+        if status.is_redirection() {
+            let location = response.headers().get(LOCATION);
+            let next = location.and_then(|it| url::join(&url, it.to_str().ok()?));
+            url = next.context("a redirect leads nowhere")?;
+            continue;
+        }
+        ensure!(status.is_success(), "the server answers {status}");
+
+        let mut file = NamedTempFile::new().context("cannot create a temporary file")?;
+        let mut body = response.into_body();
+        let mut total_bytes = 0;
+        while let Some(frame) = timeout(DOWNLOAD_SILENCE_MAX, body.frame())
+            .await
+            .context("it has stalled")?
+        {
+            let data = frame?.into_data().unwrap_or_default();
+            total_bytes += data.len() as u64;
+            ensure!(total_bytes <= PACKAGE_BYTES_MAX, "it is too large");
+            file.write_all(&data)?;
+        }
+        return Ok(file);
+    }
+    bail!("it has more than {DOWNLOAD_REDIRECTS_MAX} redirects")
+}

@@ -1,0 +1,227 @@
+//! Answers the messages of `kontiki upgrade` in a server or a node agent.
+//!
+//! The API server and the agent's server have checked that the caller is an administrator. The
+//! state is in [`Files`], because each trial replaces this process.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use kontiki_admin::net;
+use kontiki_data_dir::durable;
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use super::files::{Entry, Files, Order};
+use super::guard::holds_within;
+use super::helper::{self, Task};
+use super::limits::{GUARD_START_TIMEOUT, PACKAGE_BYTES_MAX};
+use super::message::{Answer, Installation, Progress, Release, Request, ServiceId, Standing};
+use super::owner::Owner;
+use super::package::Digest;
+use super::program::Program;
+use super::service::{self, Service};
+
+#[derive(clap::Args, Clone, Copy, Debug)]
+#[group(skip)]
+pub struct Flags {
+    /// Do not let `kontiki upgrade` replace the program on this machine.
+    #[arg(long)]
+    no_upgrade: bool,
+}
+
+pub struct Endpoint {
+    files: Files,
+    service: Service,
+    /// Why this service takes no part in upgrades.
+    exemption: Option<&'static str>,
+    /// Requests that change something run one at a time.
+    turn: Mutex<()>,
+}
+
+impl Flags {
+    pub fn endpoint(
+        self,
+        data_dir: &Path,
+        ends_with_parent: bool,
+        shutdown: &CancellationToken,
+    ) -> Result<Arc<Endpoint>> {
+        if !ends_with_parent {
+            service::follow_signals(shutdown)?;
+        }
+
+        let data_dir = std::path::absolute(data_dir).context("--data-dir")?;
+        let service = Service::of_this_process(&data_dir, ends_with_parent)?;
+        let exemption = match &service {
+            _ if self.no_upgrade => Some("it runs with --no-upgrade"),
+            None => Some("it belongs to `kontiki dev`"),
+            // The guard would die together with the new program.
+            Some(service) if service.pid == 1 => Some("it is the first process of a container"),
+            Some(_) => None,
+        };
+
+        let pid = std::process::id();
+        let service = match service {
+            Some(service) => service,
+            None => Service {
+                pid,
+                program: Program::of_process(pid)?,
+                dir: data_dir.clone(),
+            },
+        };
+        Ok(Arc::new(Endpoint {
+            files: Files { data_dir },
+            service,
+            exemption,
+            turn: Mutex::default(),
+        }))
+    }
+}
+
+impl Endpoint {
+    /// The handler's result is an [`Answer`].
+    pub fn handler(self: Arc<Self>) -> impl Fn(Bytes) -> BoxFuture<'static, Value> + Send + Sync {
+        move |message| {
+            let endpoint = self.clone();
+            let work = tokio::task::spawn_blocking(move || endpoint.answer(&message));
+            work.map(|done| {
+                let answer = done.map_err(Into::into).flatten();
+                let answer: Answer<Value> = answer.map_err(|error| format!("{error:#}"));
+                json!(answer)
+            })
+            .boxed()
+        }
+    }
+
+    fn answer(&self, message: &[u8]) -> Result<Value> {
+        let (request, payload) = Request::decode(message).context("cannot read the request")?;
+        let is_question = matches!(request, Request::Describe | Request::Progress);
+        if let Some(why) = self.exemption.filter(|_| !is_question) {
+            bail!("{why}");
+        }
+        let _turn =
+            (!is_question).then(|| self.turn.lock().unwrap_or_else(PoisonError::into_inner));
+
+        match request {
+            Request::Describe => return Ok(serde_json::to_value(self.describe()?)?),
+            Request::Progress => return Ok(json!(self.progress()?)),
+            Request::Judge(verdict) if self.files.is_guarded() => {
+                self.files.write(Entry::Verdict, &verdict)?;
+            }
+            // The trial is over, and the command learns its outcome from the progress.
+            Request::Judge(_) => {}
+            _ if self.files.is_guarded() => bail!("it is in the middle of an upgrade"),
+            Request::Upload { offset } => self.receive(offset, payload)?,
+            Request::Stage { package, program } => {
+                return Ok(json!(self.stage(&package, program)?));
+            }
+            Request::Try { program, timeout } => self.start_trial(program, timeout)?,
+            Request::Discard => self.discard()?,
+        }
+        Ok(Value::Null)
+    }
+
+    fn describe(&self) -> Result<Standing> {
+        let program = &self.service.program.installed;
+        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+        let progress = self.progress()?;
+        let order: Option<Order> = self.files.read(Entry::Order);
+
+        Ok(Standing {
+            installation: Installation {
+                host_name: net::host_name()?,
+                boot_id: boot_id.context("cannot read the boot id")?,
+                program: program.clone(),
+            },
+            service: ServiceId(self.service.dir.clone()),
+            version: crate::version::VERSION.to_owned(),
+            installed: Digest::of_file(program)?,
+            owner: Owner::of(program)?,
+            exemption: self.exemption.map(str::to_owned),
+            on_trial: order.filter(|_| progress.is_guarded).map(|it| it.program),
+            progress,
+        })
+    }
+
+    fn progress(&self) -> Result<Progress> {
+        // This comes first: once the guard has gone, the rest is final.
+        let is_guarded = self.files.is_guarded();
+
+        Ok(Progress {
+            is_guarded,
+            runs: self.service.runs().context("it is shutting down")?,
+            is_installing: self.files.path(Entry::Installing).exists(),
+            failure: self.files.read(Entry::Failure),
+        })
+    }
+
+    fn receive(&self, offset: u64, chunk: &[u8]) -> Result<()> {
+        let end = offset.saturating_add(chunk.len() as u64);
+        ensure!(end <= PACKAGE_BYTES_MAX, "the package is too large");
+        if offset == 0 {
+            self.files.remove(Entry::Package)?;
+            self.files.remove(Entry::Failure)?;
+        }
+
+        let path = self.files.path(Entry::Package);
+        let append = || {
+            durable::create_dir(&self.files.folder())?;
+            let mut file = File::options().create(true).append(true).open(&path)?;
+            ensure!(
+                file.metadata()?.len() == offset,
+                "another upload is under way"
+            );
+            Ok(file.write_all(chunk)?)
+        };
+        append().with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    fn stage(&self, package: &Digest, program: Digest) -> Result<Release> {
+        let received = Digest::of_file(&self.files.path(Entry::Package))?;
+        ensure!(received == *package, "the package has arrived damaged");
+
+        let order = self.order(program, Duration::ZERO);
+        let release = helper::call(Task::Stage, &self.files, &order)?;
+        serde_json::from_str(&release).context("cannot read the helper's answer")
+    }
+
+    fn start_trial(&self, program: Digest, timeout: Duration) -> Result<()> {
+        tracing::info!(%program, "upgrade: an administrator has started the trial of a new program");
+        self.files.remove(Entry::Verdict)?;
+        self.files.remove(Entry::Failure)?;
+        helper::start_guard(&self.files, &self.order(program, timeout))?;
+
+        let has_started = || self.files.is_guarded() || self.files.path(Entry::Failure).exists();
+        ensure!(
+            holds_within(GUARD_START_TIMEOUT, has_started),
+            "the guard has not started, for a reason that is in the log"
+        );
+        Ok(())
+    }
+
+    fn discard(&self) -> Result<()> {
+        // On a full disk, this makes room for the order.
+        self.files.remove(Entry::Package)?;
+
+        match self.files.read::<Order>(Entry::Order) {
+            Some(Order {
+                program, timeout, ..
+            }) => helper::call(Task::Discard, &self.files, &self.order(program, timeout)).map(drop),
+            None => Ok(()),
+        }
+    }
+
+    fn order(&self, program: Digest, timeout: Duration) -> Order {
+        Order {
+            service: self.service.clone(),
+            program,
+            timeout,
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The folder `upgrade` in a data directory, through which the endpoint and the helper talk.
+//!
+//! They are of different releases while a program is on trial, so these files never change their
+//! meaning.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use kontiki_data_dir::durable;
+use rustix::fs::{FlockOperation, flock};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::package::Digest;
+use super::service::Service;
+
+const FOLDER: &str = "upgrade";
+
+pub struct Files {
+    pub data_dir: PathBuf,
+}
+
+#[derive(Clone, Copy)]
+pub enum Entry {
+    Package,
+    /// The helper's [`Order`].
+    Order,
+    /// The command's verdict on a trial.
+    Verdict,
+    /// Why the last trial has failed.
+    Failure,
+    /// It exists from the start of an installation until its success.
+    Installing,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Order {
+    pub service: Service,
+    /// The checksum of the new program.
+    pub program: Digest,
+    /// How long a trial waits for its verdict.
+    pub timeout: Duration,
+}
+
+impl Files {
+    pub fn folder(&self) -> PathBuf {
+        self.data_dir.join(FOLDER)
+    }
+
+    pub fn path(&self, entry: Entry) -> PathBuf {
+        self.folder().join(match entry {
+            Entry::Package => "package",
+            Entry::Order => "order",
+            Entry::Verdict => "verdict",
+            Entry::Failure => "failure",
+            Entry::Installing => "installing",
+        })
+    }
+
+    pub fn write(&self, entry: Entry, value: &impl Serialize) -> Result<()> {
+        let path = self.path(entry);
+        durable::write(&path, &serde_json::to_vec(value)?)
+            .with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// `None` if it is missing or unreadable.
+    pub fn read<T: DeserializeOwned>(&self, entry: Entry) -> Option<T> {
+        serde_json::from_slice(&fs::read(self.path(entry)).ok()?).ok()
+    }
+
+    pub fn remove(&self, entry: Entry) -> Result<()> {
+        let path = self.path(entry);
+        unless_missing(fs::remove_file(&path), &path)
+    }
+
+    /// A guard holds this lock for as long as it lives.
+    pub fn lock(&self) -> io::Result<File> {
+        let folder = File::open(self.folder())?;
+        flock(&folder, FlockOperation::LockExclusive)?;
+        Ok(folder)
+    }
+
+    pub fn is_guarded(&self) -> bool {
+        File::open(self.folder())
+            .is_ok_and(|folder| flock(folder, FlockOperation::NonBlockingLockShared).is_err())
+    }
+}
+
+/// Accepts the removal of something that was gone already.
+pub fn unless_missing(removal: io::Result<()>, path: &Path) -> Result<()> {
+    match removal {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removal => removal.with_context(|| format!("cannot remove {}", path.display())),
+    }
+}

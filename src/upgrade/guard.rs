@@ -1,0 +1,233 @@
+//! Guards the trial of a new program: installs it on the verdict `Keep`, and otherwise brings the
+//! old one back.
+//!
+//! The guard is a process of the old program, and needs neither the new one nor the command. It
+//! alone changes the installed file, so a late verdict cannot race with the deadline.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use kontiki_admin::local;
+use kontiki_data_dir::format;
+use rustix::process::Signal;
+
+use super::files::{Entry, Files, Order};
+use super::limits::{HAND_BACK_TIMEOUT, SUPERVISOR_TIMEOUT};
+use super::message::{Runs, Verdict};
+use super::owner::{self, Owner};
+use super::package::Digest;
+use super::service::{START_INSTALLED, START_STAGED, Service};
+use super::stage;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+struct Guard<'a> {
+    files: &'a Files,
+    order: &'a Order,
+    service: &'a Service,
+    starter: Starter,
+}
+
+/// How the service is started again after it has died.
+enum Starter {
+    Systemd { unit: String },
+    Guard(Box<Command>),
+}
+
+pub fn run(files: &Files, order: &Order) -> Result<()> {
+    // The guard outlives the service's terminal. Under systemd it has a session already.
+    let _ = rustix::process::setsid();
+    let _lock = files.lock().context("cannot lock the upgrade's folder")?;
+    let service = &order.service;
+    let starter = Starter::of(service).context("cannot find out how the service was started")?;
+    let mut guard = Guard {
+        files,
+        order,
+        service,
+        starter,
+    };
+
+    let outcome = guard
+        .try_staged()
+        .or_else(|why| guard.unless_irreversible(why));
+    let outcome = outcome.and_then(|()| guard.install());
+    let recorded = match &outcome {
+        Ok(()) => {
+            tracing::info!("upgrade: the new program is installed");
+            Ok(())
+        }
+        Err(why) => {
+            tracing::error!("upgrade: {why:#}: returning to the installed program");
+            files.write(Entry::Failure, &format!("{why:#}"))
+        }
+    };
+
+    // No failure may keep the service from running. The staged file goes first, so that a service
+    // that is still shutting down cannot start it afterwards.
+    let discarded = stage::discard(files, &service.program);
+    guard.run_installed().and(discarded).and(recorded)
+}
+
+impl Guard<'_> {
+    /// Succeeds on the verdict `Keep`.
+    fn try_staged(&self) -> Result<()> {
+        let Order {
+            program, timeout, ..
+        } = self.order;
+        let staged = Digest::of_file(&self.service.program.staged())?;
+        ensure!(
+            staged == *program,
+            "another program has been staged meanwhile"
+        );
+
+        // It runs the staged program already if an earlier guard was killed.
+        if self.service.runs() != Some(Runs::Staged) {
+            self.service.signal(START_STAGED);
+        }
+
+        let begun = Instant::now();
+        loop {
+            ensure!(
+                self.service.runs().is_some(),
+                "the new program has exited, for a reason that is in its log"
+            );
+            match self.files.read(Entry::Verdict) {
+                Some(Verdict::Keep) => return Ok(()),
+                Some(Verdict::Revert) => bail!("the cluster was not healthy with the new program"),
+                None if begun.elapsed() > *timeout => {
+                    bail!("nobody has confirmed the new program within {timeout:?}")
+                }
+                None => std::thread::sleep(POLL_INTERVAL),
+            }
+        }
+    }
+
+    /// Turns a failed trial into a passed one where there is no old program to return to.
+    fn unless_irreversible(&self, why: anyhow::Error) -> Result<()> {
+        if let Err(format::FormatError::Newer { found, .. }) = format::check(&self.files.data_dir) {
+            tracing::warn!("upgrade: {why:#}, but the old program cannot read data format {found}");
+            return Ok(());
+        }
+
+        // The guard of another service has installed it, and dpkg may have restarted this one.
+        if self.is_installed() {
+            Ok(())
+        } else {
+            Err(why)
+        }
+    }
+
+    fn install(&self) -> Result<()> {
+        let program = &self.service.program;
+        let is_interrupted = self.files.path(Entry::Installing).exists();
+        if self.is_installed() && !is_interrupted {
+            return Ok(());
+        }
+
+        match Owner::of(&program.installed)? {
+            Some(owner) => {
+                self.files.write(Entry::Installing, &())?;
+                let installed = owner.install(&self.files.path(Entry::Package));
+                installed.context("the package cannot be installed")?;
+                ensure!(
+                    self.is_installed(),
+                    "the package has not replaced {}",
+                    program.installed.display()
+                );
+            }
+            None => {
+                let rename = || {
+                    fs::rename(program.staged(), &program.installed)?;
+                    File::open(program.installed.with_file_name("."))?.sync_all()
+                };
+                rename()
+                    .with_context(|| format!("cannot replace {}", program.installed.display()))?;
+            }
+        }
+        self.files.remove(Entry::Installing)
+    }
+
+    fn is_installed(&self) -> bool {
+        Digest::of_file(&self.service.program.installed).is_ok_and(|it| it == self.order.program)
+    }
+
+    /// Leaves the service running the installed program, whichever that is by now.
+    fn run_installed(&mut self) -> Result<()> {
+        let service = self.service;
+        let is_settled = || matches!(service.runs(), None | Some(Runs::Installed));
+        if !is_settled() {
+            service.signal(START_INSTALLED);
+        }
+        if !holds_within(HAND_BACK_TIMEOUT, is_settled) {
+            service.signal(Signal::KILL);
+            holds_within(HAND_BACK_TIMEOUT, is_settled);
+        }
+        if service.runs() == Some(Runs::Installed) {
+            return Ok(());
+        }
+
+        match &mut self.starter {
+            // This changes nothing if systemd has restarted the unit.
+            Starter::Systemd { unit } => {
+                owner::run(Command::new("systemctl").args(["start", "--no-block", unit])).map(drop)
+            }
+            Starter::Guard(_)
+                if holds_within(SUPERVISOR_TIMEOUT, || local::holder(&service.dir).is_some()) =>
+            {
+                Ok(())
+            }
+            Starter::Guard(command) => command
+                .spawn()
+                .map(drop)
+                .context("cannot start the service"),
+        }
+    }
+}
+
+impl Starter {
+    fn of(service: &Service) -> Result<Self> {
+        if let Some(unit) = service.unit() {
+            return Ok(Self::Systemd { unit });
+        }
+
+        let process = format!("/proc/{}", service.pid);
+        let words = strings(&fs::read(format!("{process}/cmdline"))?);
+        let (name, arguments) = words
+            .split_first()
+            .ok_or_else(|| anyhow!("it has exited"))?;
+        let mut command = Command::new(&service.program.installed);
+        command.arg0(name).args(arguments).env_clear();
+
+        for variable in strings(&fs::read(format!("{process}/environ"))?) {
+            let mut parts = variable.as_bytes().splitn(2, |byte| *byte == b'=');
+            if let (Some(name), Some(value)) = (parts.next(), parts.next()) {
+                command.env(OsStr::from_bytes(name), OsStr::from_bytes(value));
+            }
+        }
+        // The working directory is the guard's own, which it has inherited from the service.
+        Ok(Self::Guard(Box::new(command)))
+    }
+}
+
+/// Splits a file of `/proc` in which each string ends with a NUL.
+fn strings(file: &[u8]) -> Vec<OsString> {
+    let all = file.split_inclusive(|byte| *byte == 0);
+    all.map(|it| OsStr::from_bytes(it.strip_suffix(b"\0").unwrap_or(it)).to_owned())
+        .collect()
+}
+
+pub(super) fn holds_within(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let begun = Instant::now();
+    while !condition() {
+        if begun.elapsed() > timeout {
+            return false;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    true
+}

@@ -1,0 +1,108 @@
+//! `kontiki upgrade-helper`: the process that does an upgrade's work on a machine, and how the
+//! endpoint starts it.
+//!
+//! Under systemd it is a transient unit. The unit of a server may not write to `/usr`, and systemd
+//! would kill the helper together with a server that fails.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result};
+use clap::ValueEnum as _;
+
+use super::files::{Entry, Files, Order};
+use super::message::Release;
+use super::owner::run as output_of;
+use super::{guard, stage};
+use crate::process::logging;
+
+pub(super) const COMMAND: &str = "upgrade-helper";
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub struct Arguments {
+    /// What to do. Without a task, it describes this program.
+    #[arg(requires = "data_dir")]
+    task: Option<Task>,
+    /// The data directory that holds the order.
+    data_dir: Option<PathBuf>,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Task {
+    Stage,
+    Discard,
+    Guard,
+    // It starts a guard and exits, so that init reaps the guard. The service forgets its children
+    // when it executes another program.
+    Detach,
+}
+
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let (Some(task), Some(data_dir)) = (arguments.task, arguments.data_dir.clone()) else {
+        println!("{}", serde_json::to_string(&Release::own())?);
+        return Ok(());
+    };
+    let files = Files { data_dir };
+    let order: Order = files.read(Entry::Order).context("there is no order")?;
+
+    match task {
+        Task::Stage => println!("{}", serde_json::to_string(&stage::run(&files, &order)?)?),
+        Task::Discard => stage::discard(&files, &order.service.program)?,
+        Task::Detach => drop(command(Task::Guard, &files, &order).spawn()?),
+        Task::Guard => {
+            logging::text("info")?;
+            guard::run(&files, &order)?;
+        }
+    }
+    Ok(())
+}
+
+/// Runs a task to its end, and returns what it has printed.
+pub(super) fn call(task: Task, files: &Files, order: &Order) -> Result<String> {
+    files.write(Entry::Order, order)?;
+
+    let mut helper = command(task, files, order);
+    if is_systemd_needed(order) {
+        helper = in_unit(&helper, &["--pipe", "--wait"]);
+    }
+    output_of(&mut helper)
+}
+
+pub(super) fn start_guard(files: &Files, order: &Order) -> Result<()> {
+    files.write(Entry::Order, order)?;
+
+    if is_systemd_needed(order) {
+        return output_of(&mut in_unit(&command(Task::Guard, files, order), &[])).map(drop);
+    }
+    // The guard shares the service's output, and passes it on if it has to start the service.
+    let status = command(Task::Detach, files, order).status();
+    let status = status.context("cannot start the guard")?;
+    anyhow::ensure!(status.success(), "cannot start the guard ({status})");
+    Ok(())
+}
+
+/// Only root may create units.
+fn is_systemd_needed(order: &Order) -> bool {
+    rustix::process::geteuid().is_root() && order.service.unit().is_some()
+}
+
+fn command(task: Task, files: &Files, order: &Order) -> Command {
+    let task = task.to_possible_value().expect("no task is skipped");
+    let mut command = Command::new(&order.service.program.installed);
+    command
+        .args([COMMAND, task.get_name()])
+        .arg(&files.data_dir);
+    command.stdin(Stdio::null());
+    command
+}
+
+fn in_unit(helper: &Command, flags: &[&str]) -> Command {
+    let mut command = Command::new("systemd-run");
+    command.args(["--quiet", "--collect", "--description=Kontiki upgrade"]);
+    command
+        .args(flags)
+        .arg(helper.get_program())
+        .args(helper.get_args());
+    command
+}

@@ -1,0 +1,135 @@
+//! What `kontiki upgrade` and a machine say to each other.
+//!
+//! A request is one line of JSON, which the bytes of an upload follow. The two sides are of
+//! different releases by design, so new fields need defaults.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::owner::Owner;
+use super::package::Digest;
+
+/// The same on API servers and node agents.
+pub const PATH: &str = "/kontiki/v1/upgrade";
+
+/// The body of a response. The error is a sentence for the operator.
+pub type Answer<T> = Result<T, String>;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Request {
+    /// The answer is a [`Standing`].
+    Describe,
+    /// The answer is a [`Progress`].
+    Progress,
+    /// Offset 0 begins a new package.
+    Upload {
+        offset: u64,
+    },
+    /// Checks the uploaded package, and puts its program beside the installed one. The answer is a
+    /// [`Release`].
+    Stage {
+        package: Digest,
+        program: Digest,
+    },
+    /// Restarts with the staged program. Without a verdict in time, the trial fails.
+    Try {
+        program: Digest,
+        timeout: Duration,
+    },
+    Judge(Verdict),
+    /// Removes the package and the staged program.
+    Discard,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Verdict {
+    Keep,
+    Revert,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Standing {
+    pub installation: Installation,
+    pub service: ServiceId,
+    pub version: String,
+    pub installed: Digest,
+    pub owner: Option<Owner>,
+    /// Why this service takes no part in upgrades.
+    pub exemption: Option<String>,
+    /// The program that a guard is trying right now.
+    pub on_trial: Option<Digest>,
+    pub progress: Progress,
+}
+
+/// One program file on one machine. The services that share it are upgraded together.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Installation {
+    pub host_name: String,
+    pub boot_id: String,
+    pub program: PathBuf,
+}
+
+/// The data directory of a service. The server and the agent of `kontiki up` report the same.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceId(pub PathBuf);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Progress {
+    pub runs: Runs,
+    pub is_guarded: bool,
+    /// An installation has begun and not ended, so a package may be half configured.
+    pub is_installing: bool,
+    /// Why the last trial has failed.
+    pub failure: Option<String>,
+}
+
+/// Which file a service is running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Runs {
+    Installed,
+    Staged,
+    /// Such as a file that has been replaced since.
+    Other,
+}
+
+/// What a program says about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Release {
+    pub version: String,
+    pub architecture: String,
+    pub newest_format: u16,
+}
+
+impl Release {
+    pub fn own() -> Self {
+        Self {
+            version: crate::version::VERSION.to_owned(),
+            architecture: std::env::consts::ARCH.to_owned(),
+            newest_format: kontiki_data_dir::format::NEWEST,
+        }
+    }
+}
+
+impl Request {
+    pub fn encode(&self, payload: &[u8]) -> Vec<u8> {
+        let mut message = serde_json::to_vec(self).expect("a request has no maps or paths");
+        message.push(b'\n');
+        message.extend_from_slice(payload);
+        message
+    }
+
+    pub fn decode(message: &[u8]) -> serde_json::Result<(Self, &[u8])> {
+        let mut parts = message.splitn(2, |byte| *byte == b'\n');
+        let request = serde_json::from_slice(parts.next().unwrap_or_default())?;
+        Ok((request, parts.next().unwrap_or_default()))
+    }
+}

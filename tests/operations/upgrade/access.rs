@@ -1,0 +1,110 @@
+//! Who may replace a machine's program.
+
+use super::{Site, assert_says, command, programs, refusal};
+use crate::support::dev::TIMEOUT;
+use crate::support::machines::{KUBECONFIG, Machine};
+use crate::support::{text, wait_for};
+
+const ROUTE: &str = "/kontiki/v1/upgrade";
+const NODE_KUBECONFIG: &str = "/var/lib/kontiki/node-agent/agent.kubeconfig";
+const NEEDS_ADMINISTRATOR: &str = "needs a client certificate of the group system:masters";
+
+/// Everything that a role can grant on nodes and on paths.
+const MONITOR: &str = r#"
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: monitor}
+rules:
+- {apiGroups: [""], resources: [nodes, nodes/proxy], verbs: ["*"]}
+- {nonResourceURLs: ["*"], verbs: ["*"]}
+"#;
+
+/// The answer, or kubectl's complaint.
+fn post(machine: &Machine, flags: &str, path: &str, message: &str) -> String {
+    let line = format!("echo '{message}' | kubectl {flags} create --raw {path} -f - 2>&1");
+    text(&machine.run(&line).stdout)
+}
+
+#[test]
+fn only_an_administrator_reaches_the_route_and_a_machine_can_opt_out() {
+    let site = Site::boot(["first"]);
+    let [first] = &site.machines;
+    first.spawn_up("kontiki up --no-upgrade");
+    let join = first.join_commands("up").swap_remove(0);
+    first.await_node("first");
+
+    first.apply(MONITOR);
+    first.kubectl("create clusterrolebinding monitor --clusterrole monitor --user monitor");
+    first.kubectl("create rolebinding tenant --clusterrole admin --user tenant");
+    for user in ["monitor", "tenant"] {
+        first.succeed(&format!("kontiki kubeconfig --user {user} --out {user}"));
+    }
+    let token = join
+        .split(' ')
+        .skip_while(|word| *word != "--token")
+        .nth(1)
+        .unwrap();
+
+    let administrator = format!("--kubeconfig {KUBECONFIG}");
+    let describe = |flags: &str, path: &str| post(first, flags, path, r#""describe""#);
+    let [api, agent] = [6443, 10250].map(|port| {
+        format!(
+            "--server https://{}:{port} --insecure-skip-tls-verify",
+            first.address
+        )
+    });
+    for port in [&api, &agent] {
+        assert_says(
+            &describe(&format!("{port} {administrator}"), ROUTE),
+            r#"{"Ok":"#,
+        );
+
+        for (caller, answer) in [
+            ("--kubeconfig monitor", NEEDS_ADMINISTRATOR),
+            ("--kubeconfig tenant", "Forbidden"),
+            (&format!("--kubeconfig {NODE_KUBECONFIG}"), "Forbidden"),
+            (&format!("--token {token}"), "You must be logged in"),
+        ] {
+            assert_says(&describe(&format!("{port} {caller}"), ROUTE), answer);
+        }
+
+        // The machine enforces its flag, whatever the command does.
+        let upload = r#"{"upload": {"offset": 0}}"#;
+        let answer = post(first, &format!("{port} {administrator}"), ROUTE, upload);
+        assert_says(&answer, r#"{"Err":"it runs with --no-upgrade"}"#);
+    }
+
+    // The agent cannot tell for whom an API server asks.
+    let proxy = "/api/v1/nodes/first/proxy";
+    assert_eq!(
+        first.succeed(&format!(
+            "kubectl --kubeconfig monitor get --raw {proxy}/healthz"
+        )),
+        "ok"
+    );
+    for caller in ["--kubeconfig monitor", &administrator] {
+        assert_says(
+            &describe(caller, &format!("{proxy}{ROUTE}")),
+            NEEDS_ADMINISTRATOR,
+        );
+    }
+
+    first.succeed("kontiki kubeconfig --out former");
+    assert_says(
+        &describe(&format!("{agent} --kubeconfig former"), ROUTE),
+        r#"{"Ok":"#,
+    );
+    first.succeed("kontiki kubeconfig revoke --file former");
+    for (port, refusal) in [(&api, "has been revoked"), (&agent, "must be logged in")] {
+        wait_for("the revocation", TIMEOUT, || {
+            let answer = describe(&format!("{port} --kubeconfig former"), ROUTE);
+            answer.contains(refusal).then_some(())
+        });
+    }
+
+    let release = programs::script(site.dir().join("release"), "", "exit 1");
+    let printed = refusal(first, &command(&release, ""));
+    assert_says(&printed, "leave out: it runs with --no-upgrade");
+    assert_says(&printed, "Upgrade these by hand: first.");
+    assert!(!programs::staging_dir(first).exists());
+}

@@ -1,0 +1,112 @@
+//! Packages that must be refused, and programs that do not come up.
+
+use std::fs;
+
+use super::programs::{self, script};
+use super::{Site, assert_says, command, found, refusal};
+use crate::support::dev::TIMEOUT;
+use crate::support::{KONTIKI, wait_for};
+
+/// Where an ELF header names its architecture, and the number of s390x.
+const MACHINE_OFFSET: usize = 18;
+const S390: u8 = 22;
+
+#[test]
+fn an_unfit_package_and_a_dry_run_change_nothing() {
+    let site = Site::boot(["first"]);
+    let [first] = &site.machines;
+    first.create_cluster("");
+    let installed = programs::inode(first);
+    let file = |name: &str| site.dir().join(name);
+
+    let damaged = script(file("damaged"), "", "exit 1");
+    fs::write(&damaged, "#!/bin/sh\n").unwrap();
+    let unsigned = file("without-checksum");
+    fs::write(&unsigned, "#!/bin/sh\n").unwrap();
+
+    let foreign = file("foreign");
+    let mut elf = fs::read("/bin/true").unwrap();
+    elf[MACHINE_OFFSET] = S390;
+    fs::write(&foreign, elf).unwrap();
+    programs::write_checksum(&foreign);
+
+    let older = script(
+        file("older"),
+        r#"s/"newestFormat":[0-9]*/"newestFormat":2/"#,
+        "exit 1",
+    );
+    for (package, reason) in [
+        (damaged, "the package is damaged"),
+        (unsigned, "without --sha256, this needs"),
+        (foreign, "first: the new program does not run on this"),
+        (older, "first: its data has format 3, but"),
+    ] {
+        assert_says(&refusal(first, &command(&package, "")), reason);
+        assert!(!programs::staging_dir(first).exists());
+    }
+
+    let fit = script(file("fit"), "", "exit 1");
+    assert_says(
+        &first.succeed(&command(&fit, "--dry-run")),
+        "first: can run 0.",
+    );
+    assert!(!programs::staging_dir(first).exists());
+
+    assert_eq!(programs::inode(first), installed);
+    assert!(!first.logged("server").contains("upgrade: restarting"));
+    assert!(!first.succeed("kontiki backup list").contains("manual"));
+}
+
+#[test]
+fn a_machine_returns_to_the_old_program_by_itself() {
+    let site = Site::boot(["first"]);
+    let [first] = &site.machines;
+    found(first, "first");
+    let installed = programs::inode(first);
+
+    // Nothing supervises `kontiki up` here, so the guard has to start it.
+    let dying = script(site.dir().join("dying"), "", "exit 1");
+    let printed = refusal(first, &command(&dying, ""));
+    assert_says(&printed, "stopped at first: the new program has exited");
+    assert_says(&printed, "It runs the old program again");
+    assert_says(&first.succeed("kontiki backup list"), "manual");
+
+    // The command is gone while this one hangs.
+    let hanging = script(
+        site.dir().join("hanging"),
+        "",
+        "touch started; exec sleep 1000",
+    );
+    first.spawn("upgrade", &command(&hanging, "--timeout 6s"));
+    wait_for("the trial", TIMEOUT, || {
+        first.home().join("started").exists().then_some(())
+    });
+    first.kill("upgrade");
+
+    first.await_status(0, |report| report["nodes"][0]["isReady"] == true);
+    assert_eq!(programs::inode(first), installed);
+    programs::assert_runs(first, &[], KONTIKI.as_ref());
+    let printed = first.succeed(&command(&hanging, "--dry-run"));
+    assert_says(
+        &printed,
+        "the last attempt has failed: nobody has confirmed",
+    );
+}
+
+#[test]
+fn an_unhealthy_cluster_is_not_touched() {
+    let site = Site::boot(["first", "worker"]);
+    let [first, worker] = &site.machines;
+    worker.spawn_agent(&first.create_cluster("")[1]);
+    first.await_node("worker");
+
+    worker.stop("agent");
+    first.await_status(1, |report| report["nodes"][0]["isReady"] == false);
+    let release = script(site.dir().join("release"), "", "exit 1");
+    let printed = refusal(first, &command(&release, ""));
+    assert_says(
+        &printed,
+        "the cluster is not healthy: node worker is not ready",
+    );
+    assert!(!first.logged("server").contains("upgrade: restarting"));
+}
