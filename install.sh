@@ -139,8 +139,11 @@ while read -r file; do
     mkdir -p "$prefix/$(dirname "$file")"
     # A running program's file cannot be overwritten, but it can be replaced.
     cp -p "$file" "$prefix/$file.new"
+    # Otherwise a power loss could leave an empty file in its place.
+    sync "$prefix/$file.new"
     mv -f "$prefix/$file.new" "$prefix/$file"
 done <"$manifest"
+sync "$prefix/bin"
 if has_systemd; then
     for file in etc/default/*; do
         [ -e "/$file" ] || install -D -m 600 "$file" "/$file"

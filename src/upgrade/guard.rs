@@ -129,11 +129,12 @@ impl Guard<'_> {
             return Ok(());
         }
 
-        match Owner::of(&program.installed)? {
-            Some(owner) => {
+        let package = self.files.path(Entry::Package);
+        let owner = Owner::of(&program.installed)?;
+        match owner.map_or(Ok(None), |it| it.installation(&package))? {
+            Some(mut installation) => {
                 self.files.write(Entry::Installing, &())?;
-                let installed = owner.install(&self.files.path(Entry::Package));
-                installed.context("the package cannot be installed")?;
+                owner::run(&mut installation).context("the package cannot be installed")?;
                 ensure!(
                     self.is_installed(),
                     "the package has not replaced {}",
@@ -171,21 +172,7 @@ impl Guard<'_> {
             return Ok(());
         }
 
-        match &mut self.starter {
-            // This changes nothing if systemd has restarted the unit.
-            Starter::Systemd { unit } => {
-                owner::run(Command::new("systemctl").args(["start", "--no-block", unit])).map(drop)
-            }
-            Starter::Guard(_)
-                if holds_within(SUPERVISOR_TIMEOUT, || local::holder(&service.dir).is_some()) =>
-            {
-                Ok(())
-            }
-            Starter::Guard(command) => command
-                .spawn()
-                .map(drop)
-                .context("cannot start the service"),
-        }
+        self.starter.start(service, self.files)
     }
 }
 
@@ -211,6 +198,28 @@ impl Starter {
         }
         // The working directory is the guard's own, which it has inherited from the service.
         Ok(Self::Guard(Box::new(command)))
+    }
+
+    fn start(&mut self, service: &Service, files: &Files) -> Result<()> {
+        match self {
+            // Kontiki's units restart by themselves, and one that an operator has stopped stays so.
+            Self::Systemd { unit } => {
+                let systemctl =
+                    |verb| owner::run(Command::new("systemctl").args([verb, unit.as_str()]));
+                if holds_within(SUPERVISOR_TIMEOUT, || systemctl("is-failed").is_ok()) {
+                    systemctl("start")?;
+                }
+            }
+            Self::Guard(command) => {
+                let is_held = || local::holder(&service.dir).is_some();
+                let is_supervised = holds_within(SUPERVISOR_TIMEOUT, is_held);
+                // After `kontiki reset`, the service would found a new cluster.
+                if !is_supervised && files.folder().exists() {
+                    command.spawn().context("cannot start the service")?;
+                }
+            }
+        }
+        Ok(())
     }
 }
 

@@ -31,7 +31,7 @@ pub const MEMBER_LAG_MAX: u64 = 1000;
 
 /// A program on trial that takes longer to make way for the installed one is killed.
 pub const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Without systemd, the guard starts a dead service itself unless a supervisor does so sooner.
+/// The guard starts a dead service itself unless a supervisor does so sooner.
 pub const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the command waits for a guard to finish, and for its service to answer again.
 pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(180);

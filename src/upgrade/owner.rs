@@ -1,13 +1,13 @@
-//! Finds the package that owns the program, and installs a new one through its manager.
+//! Finds out who has installed the program, and installs a new package in the same way.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::package::Kind;
+use super::package::{Kind, read_installer};
 
 /// Each exits with 0 if a package owns the file.
 const OTHER_MANAGERS: [(&str, &[&str]); 3] = [
@@ -15,14 +15,24 @@ const OTHER_MANAGERS: [(&str, &[&str]); 3] = [
     ("pacman", &["--query", "--owns"]),
     ("apk", &["info", "--who-owns"]),
 ];
+/// `install.sh` lists its files here, below its prefix.
+const MANIFEST: &str = "share/kontiki/installed-files";
 /// dpkg refuses to run without its tools, which a service's `PATH` may lack.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Owner {
-    Dpkg { package: String },
-    Other { manager: String },
+    Dpkg {
+        package: String,
+    },
+    /// It is `install.sh`, which does not mind if only the program is replaced.
+    Installer {
+        prefix: PathBuf,
+    },
+    Other {
+        manager: String,
+    },
 }
 
 impl Owner {
@@ -38,39 +48,57 @@ impl Owner {
                 return Ok(Some(Self::Other { manager }));
             }
         }
-        Ok(None)
+
+        let prefix = program.ancestors().nth(2).filter(|prefix| {
+            prefix.join("bin/kontiki") == program && prefix.join(MANIFEST).exists()
+        });
+        Ok(prefix.map(|prefix| Self::Installer {
+            prefix: prefix.to_owned(),
+        }))
     }
 
-    /// Fails unless the manager can install the file in place of the owning package.
-    pub fn accept(&self, file: &Path) -> Result<()> {
-        let package = match self {
-            Self::Dpkg { package } => package,
-            Self::Other { manager } => bail!("{manager} owns its program"),
+    /// The command that installs the package. `None` if the program may be replaced directly.
+    ///
+    /// # Errors
+    /// If a package manager owns the program, and cannot install this package in its place.
+    pub fn installation(&self, file: &Path) -> Result<Option<Command>> {
+        let mut command = match (self, Kind::of(file)?) {
+            (Self::Dpkg { package }, Kind::Deb) => dpkg(package, file)?,
+            (Self::Dpkg { .. }, _) => bail!("dpkg owns its program, so it takes only a .deb"),
+            (Self::Installer { prefix }, Kind::Tarball) => installer(prefix, file)?,
+            (Self::Installer { .. }, _) => return Ok(None),
+            (Self::Other { manager }, _) => bail!("{manager} owns its program"),
         };
-        ensure!(
-            Kind::of(file)? == Kind::Deb,
-            "dpkg owns its program, so it takes only a .deb"
-        );
-
-        let name = run(Command::new("dpkg-deb")
-            .arg("--field")
-            .arg(file)
-            .arg("Package"))?;
-        ensure!(
-            name == *package,
-            "its program belongs to the package {package}, not to {name}"
-        );
-        Ok(())
+        command.env("PATH", SYSTEM_PATH);
+        Ok(Some(command))
     }
+}
 
-    pub fn install(&self, file: &Path) -> Result<()> {
-        self.accept(file)?;
+fn dpkg(package: &str, file: &Path) -> Result<Command> {
+    let name = run(Command::new("dpkg-deb")
+        .arg("--field")
+        .arg(file)
+        .arg("Package"))?;
+    ensure!(
+        name == package,
+        "its program belongs to the package {package}, not to {name}"
+    );
 
-        // Nobody can answer a question, so configuration files that were edited stay.
-        let mut dpkg = Command::new("dpkg");
-        dpkg.args(["--force-confdef", "--force-confold", "--install"]);
-        run(dpkg.arg(file).env("PATH", SYSTEM_PATH)).map(drop)
-    }
+    // Nobody can answer a question, so configuration files that were edited stay.
+    let mut dpkg = Command::new("dpkg");
+    dpkg.args(["--force-confdef", "--force-confold", "--install"])
+        .arg(file);
+    Ok(dpkg)
+}
+
+/// The new release's own script knows where its units and man pages go.
+fn installer(prefix: &Path, tarball: &Path) -> Result<Command> {
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(read_installer(tarball)?);
+    shell
+        .args(["install.sh", "--prefix"])
+        .args([prefix, tarball]);
+    Ok(shell)
 }
 
 /// `None` if the manager is not installed, or does not know the file.

@@ -14,6 +14,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::limits::{CHUNK_BYTES, PACKAGE_BYTES_MAX};
 
+const PROGRAM: &str = "bin/kontiki";
+const INSTALLER: &str = "install.sh";
+
 /// A SHA-256 checksum, in lower case.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest(String);
@@ -65,12 +68,21 @@ impl Kind {
 pub fn extract_program(package: &Path, output: &mut dyn Write) -> Result<Digest> {
     match Kind::of(package)? {
         Kind::Program => copy(File::open(package)?, output),
-        Kind::Tarball => {
-            let archive = GzDecoder::new(BufReader::new(File::open(package)?));
-            from_archive(archive, output).context("cannot unpack the tarball")
-        }
+        Kind::Tarball => from_tarball(package, PROGRAM, output),
         Kind::Deb => from_deb(package, output).context("cannot unpack the Debian package"),
     }
+}
+
+/// The text of a tarball's `install.sh`.
+pub fn read_installer(tarball: &Path) -> Result<String> {
+    let mut script = Vec::new();
+    from_tarball(tarball, INSTALLER, &mut script)?;
+    String::from_utf8(script).context("install.sh is no text")
+}
+
+fn from_tarball(tarball: &Path, name: &str, output: &mut dyn Write) -> Result<Digest> {
+    let archive = GzDecoder::new(BufReader::new(File::open(tarball)?));
+    from_archive(archive, name, output).context("cannot unpack the tarball")
 }
 
 /// dpkg knows the compressions of its own packages.
@@ -82,7 +94,7 @@ fn from_deb(package: &Path, output: &mut dyn Write) -> Result<Digest> {
         .stderr(Stdio::piped())
         .spawn()
         .context("cannot run dpkg-deb")?;
-    let program = from_archive(child.stdout.take().expect("it is piped"), output);
+    let program = from_archive(child.stdout.take().expect("it is piped"), PROGRAM, output);
 
     let ended = child.wait_with_output()?;
     let complaint = String::from_utf8_lossy(&ended.stderr);
@@ -92,20 +104,21 @@ fn from_deb(package: &Path, output: &mut dyn Write) -> Result<Digest> {
     }
 }
 
-fn from_archive(archive: impl Read, output: &mut dyn Write) -> Result<Digest> {
+/// Copies the one file whose path ends with `name`.
+fn from_archive(archive: impl Read, name: &str, output: &mut dyn Write) -> Result<Digest> {
     let mut archive = tar::Archive::new(archive);
-    let mut program = None;
+    let mut digest = None;
     for entry in archive.entries()? {
         let entry = entry?;
-        if entry.header().entry_type().is_file() && entry.path()?.ends_with("bin/kontiki") {
-            ensure!(program.is_none(), "it has more than one bin/kontiki");
-            program = Some(copy(entry, output)?);
+        if entry.header().entry_type().is_file() && entry.path()?.ends_with(name) {
+            ensure!(digest.is_none(), "it has more than one {name}");
+            digest = Some(copy(entry, output)?);
         }
     }
 
     // The compression's own checksum comes last.
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
-    program.context("it has no bin/kontiki")
+    digest.with_context(|| format!("it has no {name}"))
 }
 
 fn copy(mut input: impl Read, output: &mut dyn Write) -> Result<Digest> {

@@ -21,11 +21,12 @@ pub fn run(files: &Files, order: &Order) -> Result<Release> {
     let package = files.path(Entry::Package);
     let owner = Owner::of(&program.installed)?;
     if let Some(owner) = &owner {
-        owner.accept(&package)?;
+        // An unfit package is refused now, and not after its trial.
+        owner.installation(&package)?;
     }
 
     unpack(&package, program, &order.program)?;
-    // Only a package manager needs the package again.
+    // Only an owner needs the package again.
     if owner.is_none() {
         files.remove(Entry::Package)?;
     }

@@ -144,6 +144,7 @@ const GUARDS: &[&str] = &[
     "e2e program::hostile_clients::strangers::",
     "e2e store::etcdctl_auth::",
     "e2e store::tls::",
+    "e2e operations::upgrade::access::",
     // What every new user does.
     "e2e kubernetes::first_hour::",
     "e2e operations::restarts::",
@@ -158,6 +159,9 @@ const GUARDS: &[&str] = &[
     "e2e kubernetes::unreadable::",
     "e2e kubernetes::undo::a_deleted_namespace_",
     "e2e kubernetes::volumes::",
+    "e2e operations::upgrade::failures::a_machine_returns_",
+    "e2e operations::upgrade::failures::an_unfit_",
+    "e2e operations::upgrade::rollout::an_interrupted_",
     "e2e program::bench::verification_",
     "e2e store::etcd_process::",
     "e2e store::kube_pattern::",

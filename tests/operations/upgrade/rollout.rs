@@ -6,7 +6,7 @@ use super::programs::{self, assert_runs};
 use super::{Site, assert_says, command, found};
 use crate::support::dev::TIMEOUT;
 use crate::support::images::busybox_image;
-use crate::support::machines::Machine;
+use crate::support::machines::{KUBECONFIG, Machine};
 use crate::support::{KONTIKI, succeed, wait_for};
 
 fn await_trial(machine: &Machine, name: &str) {
@@ -48,10 +48,7 @@ fn an_interrupted_upgrade_resumes_and_restarts_no_pod() {
     // The file from which `kontiki up` has started its parts is no longer there.
     first.signal_children("up", "KILL");
     wait_for("the parts to run again", TIMEOUT, || {
-        let exec = format!(
-            "KUBECONFIG={} kubectl exec sleeper -- true",
-            crate::support::machines::KUBECONFIG
-        );
+        let exec = format!("KUBECONFIG={KUBECONFIG} kubectl exec sleeper -- true");
         first.run(&exec).status.success().then_some(())
     });
     assert_eq!(first.succeed("busybox pidof sleep"), sleeper);
@@ -74,6 +71,21 @@ fn a_tarball_from_a_url_goes_through_machines_of_every_kind_and_reaches_the_lead
 
     let new = site.dir().join("release/bin/kontiki");
     programs::rebuild(KONTIKI.as_ref(), &new, "new");
+    let unit = "lib/systemd/system/kontiki.service";
+    let prefix = worker.home().join("usr");
+    for (file, text) in [
+        (
+            site.dir().join("release/install.sh"),
+            include_str!("../../../install.sh"),
+        ),
+        (site.dir().join("release").join(unit), "new unit"),
+        (site.dir().join("release/share/kontiki/rules"), ""),
+        // `install.sh` has installed the worker's program.
+        (prefix.join("share/kontiki/installed-files"), "bin/kontiki"),
+    ] {
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(file, text).unwrap();
+    }
     let tarball = site.dir().join("release.tar.gz");
     let mut tar = Command::new("tar");
     succeed(
@@ -95,7 +107,6 @@ fn a_tarball_from_a_url_goes_through_machines_of_every_kind_and_reaches_the_lead
         "kontiki upgrade http://127.0.0.1:8000/release.tar.gz --yes --sha256 $(sha256sum {} | cut -c -64)",
         tarball.display()
     ));
-    println!("{printed}");
 
     let upgraded = printed
         .lines()
@@ -109,6 +120,10 @@ fn a_tarball_from_a_url_goes_through_machines_of_every_kind_and_reaches_the_lead
     assert_runs(second, &["up"], &new);
     assert_runs(third, &["server", "agent"], &new);
     assert_runs(worker, &["agent"], &new);
+    assert_eq!(
+        std::fs::read_to_string(prefix.join(unit)).unwrap(),
+        "new unit"
+    );
     assert_runs(spared, &["agent"], KONTIKI.as_ref());
 }
 

@@ -221,7 +221,7 @@ impl Service {
         match (&self.standing.exemption, &self.standing.owner) {
             (Some(why), _) => Some(why.clone()),
             (None, Some(Owner::Other { manager })) => Some(format!("{manager} owns its program")),
-            (None, Some(Owner::Dpkg { .. }) | None) => None,
+            (None, Some(Owner::Dpkg { .. } | Owner::Installer { .. }) | None) => None,
         }
     }
 

@@ -19,6 +19,8 @@ use super::source::Package;
 use crate::upgrade::limits::{CHUNK_BYTES, OUTCOME_TIMEOUT, STEADY_DURATION};
 use crate::upgrade::message::{Progress, Release, Request, Runs, Standing, Verdict};
 
+const CUT_SHORT: &str = "the trial was cut short, as by a reboot";
+
 pub struct Rollout<'a> {
     pub cluster: &'a Cluster<'a>,
     pub package: &'a Package,
@@ -141,6 +143,10 @@ impl Rollout<'_> {
             }
         }
 
+        // A reboot just before the verdict has ended the trial without a word.
+        let installed = self.describe(&machine.services[0]).await?.installed;
+        ensure!(installed == self.package.program, CUT_SHORT);
+
         // A rename keeps the running file. In the other cases, the service has restarted again.
         let is_renamed = |service: &Service| {
             service.standing.owner.is_none() && service.standing.installed != self.package.program
@@ -166,16 +172,31 @@ impl Rollout<'_> {
         }
         self.discard(machine).await;
 
-        let contact = machine.services[0].contact();
-        let standing = self
-            .cluster
-            .call::<Standing>(contact, &Request::Describe, &[]);
-        match standing.await {
-            Ok(standing) if standing.installed != self.package.program => {
-                anyhow!("{why:#}. It runs the old program again.")
+        let now = match self.describe(&machine.services[0]).await {
+            Ok(standing) if standing.installed == self.package.program => {
+                "The new program is installed nevertheless: see the machine's log"
             }
-            Ok(_) => anyhow!("{why:#}. The new program is installed nevertheless: see its log."),
-            Err(failure) => anyhow!("{why:#}. Now {contact} does not answer: {failure}"),
+            Ok(standing) if standing.progress.runs == Runs::Installed => {
+                "It runs the old program again"
+            }
+            Ok(_) => "Its guard has died: restart Kontiki there to run the old program",
+            Err(silence) => return anyhow!("{why:#}. Now {silence:#}"),
+        };
+        anyhow!("{why:#}. {now}.")
+    }
+
+    /// Outlasts a restart of the service.
+    async fn describe(&self, service: &Service) -> Result<Standing> {
+        let contact = service.contact();
+        let begun = Instant::now();
+        loop {
+            match self.cluster.call(contact, &Request::Describe, &[]).await {
+                Ok(standing) => return Ok(standing),
+                Err(failure) if begun.elapsed() > self.timeout => {
+                    bail!("{contact} does not answer: {failure}")
+                }
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
         }
     }
 
@@ -252,7 +273,7 @@ impl Rollout<'_> {
                 Ok(Progress {
                     is_guarded: false, ..
                 }) => {
-                    bail!("the trial was cut short, as by a reboot")
+                    bail!(CUT_SHORT)
                 }
                 Ok(_) | Err(_) => {}
             }
