@@ -110,3 +110,24 @@ fn an_unhealthy_cluster_is_not_touched() {
     );
     assert!(!first.logged("server").contains("upgrade: restarting"));
 }
+
+#[test]
+fn a_program_that_never_serves_is_given_up_with_the_reason() {
+    let site = Site::boot(["first"]);
+    let [first] = &site.machines;
+    first.create_cluster("");
+
+    // It ignores the guard's signal too, so it has to be killed.
+    let stuck = script(
+        site.dir().join("stuck"),
+        "",
+        "trap '' USR2; exec sleep 1000",
+    );
+    let printed = refusal(first, &command(&stuck, "--timeout 6s"));
+    assert_says(
+        &printed,
+        "not healthy after 6s: server first does not answer",
+    );
+    assert_says(&printed, "It runs the old program again");
+    programs::assert_runs(first, &[], KONTIKI.as_ref());
+}

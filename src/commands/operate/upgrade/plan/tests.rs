@@ -74,7 +74,24 @@ fn each_machine_gets_the_course_that_its_state_asks_for() {
     ];
 
     let plan = Plan::new(replies, &new()).unwrap();
-    expect![[r#""#]].assert_eq(&format!(
+    expect![[r#"
+        MACHINE          FROM   PLAN
+        old              0.5.0  upgrade
+        shared           0.5.0  leave out: it opts out
+        done             -      nothing: it runs this program
+        not-restarted    0.5.0  upgrade
+        half-configured  0.5.0  upgrade
+        on-trial         0.5.0  resume the upgrade
+        fedora           0.5.0  leave out: rpm owns its program
+        ancient          -      leave out: it runs release 0.4.0 or earlier
+        kubelet          -      leave out: it runs another kubelet
+        5 of 9 machines run the new program.
+
+        Upgrade these by hand: shared, fedora, ancient, kubelet. On one of them at a time, servers first:
+          1. Install the package: `dpkg --install FILE.deb`, or `install.sh FILE.tar.gz`, or replace the program.
+          2. Restart Kontiki, unless dpkg has: `systemctl try-restart kontiki kontiki-server kontiki-node-agent`.
+          3. Go on once `kontiki status` reports no problem but version skew.
+    "#]].assert_eq(&format!(
         "{plan}{}{}",
         plan.conclusion(),
         plan.manual_steps()
