@@ -1,8 +1,8 @@
 //! `kontiki upgrade`: takes a new program through the cluster, one machine at a time.
 //!
 //! [`source`] gets and verifies the package. [`cluster`] asks the servers and agents, [`plan`] and
-//! [`health`] judge their answers, and [`rollout`] upgrades one machine. The command keeps no state:
-//! run again, it learns from the machines what is left. [`crate::upgrade`] is their side.
+//! [`health`] judge their answers, and [`rollout`] upgrades one machine. The command keeps no
+//! state: run again, it learns from the machines what is left. [`crate::upgrade`] is their side.
 
 mod cluster;
 mod health;

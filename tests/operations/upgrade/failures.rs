@@ -131,3 +131,23 @@ fn a_program_that_never_serves_is_given_up_with_the_reason() {
     assert_says(&printed, "It runs the old program again");
     programs::assert_runs(first, &[], KONTIKI.as_ref());
 }
+
+#[test]
+fn a_program_that_has_changed_the_data_format_stays_although_it_fails() {
+    let site = Site::boot(["first"]);
+    let [first] = &site.machines;
+    first.create_cluster("");
+
+    let migrate = "echo 999 > /var/lib/kontiki/server/format; exit 1";
+    let migrating = script(site.dir().join("migrating"), "", migrate);
+    let installed = programs::inode(first);
+    first.spawn("upgrade", &command(&migrating, ""));
+
+    wait_for("the installation", TIMEOUT, || {
+        (programs::inode(first) != installed).then_some(())
+    });
+    assert_eq!(
+        fs::read(first.program()).unwrap(),
+        fs::read(migrating).unwrap()
+    );
+}

@@ -9,7 +9,7 @@ use std::process::Command;
 use crate::support::machines::Machine;
 use crate::support::{KONTIKI, succeed};
 
-/// Gives the machine a file of its own, since an upgrade would replace the one that all tests share.
+/// Gives the machine a file of its own, since an upgrade would replace the tests' shared one.
 pub fn make_private(machine: &Machine) {
     let shared = machine.program();
     let private = machine
