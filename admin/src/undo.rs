@@ -52,6 +52,10 @@ pub async fn carry_out(
         match result {
             Ok(_) => remaining -= 1,
             Err(Failure { code: None, .. }) => break,
+            // The StatefulSet of a later step would put an empty claim in its place.
+            Err(why) if why.is_passing() && step.subject.resource == "persistentvolumeclaims" => {
+                break;
+            }
             Err(_) => {}
         }
     }

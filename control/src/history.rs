@@ -97,6 +97,8 @@ pub(crate) struct Restoration {
     pub undoes: Vec<i64>,
     /// The body has the `managedFields` to store, so the undo itself owns no field.
     pub has_managers: bool,
+    /// The uid of the new object, if a volume is already reserved for it.
+    pub uid: Option<String>,
 }
 
 impl Write {

@@ -87,6 +87,10 @@ pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 pub const CLIENT_KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// How long a node agent may take to start its response.
 pub const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an undo waits for the local volume of a deleted claim to be set aside. Then it is
+/// refused.
+pub(crate) const VOLUME_DELETION_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const VOLUME_DELETION_POLL: Duration = Duration::from_millis(100);
 /// Size of the web pages in which a proxy rewrites links. Larger ones are passed on as they are, or
 /// fail if their size is not known in advance.
 pub const PROXIED_PAGE_SIZE_MAX: usize = 8 << 20;

@@ -62,6 +62,7 @@ use crate::runtime::{ContainerState, RecoveredPod, Runtime, RuntimeConfig, Runti
 use crate::spec::name_resolution::NodeNames;
 use crate::supervision::essential;
 use crate::volume::csi::Csi;
+use crate::volume::local::LocalVolumes;
 use crate::volume::{csi, kubelet_dir, nfs};
 
 /// Runs the agent until `shutdown`; pods keep running unless the whole machine shuts down. Fails
@@ -346,6 +347,7 @@ impl Agent {
                 Box::pin(reporting),
                 reporter.keep_probing_disk(),
                 evictor.run(),
+                LocalVolumes::of(&context.files).keep_sweeping(),
                 Box::pin(volume_sizes::follow(&self.client, &context, &recorder)),
                 Box::pin(context.csi.follow_drivers(&recorder, &self.devices)),
                 Box::pin(self.devices.serve()),

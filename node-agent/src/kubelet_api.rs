@@ -17,6 +17,7 @@ mod streams;
 mod tests;
 mod upgrade;
 mod usage;
+mod volumes;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{any, delete, get};
+use axum::routing::{any, get};
 use hyper_util::service::TowerToHyperService;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_connections::strangers::{Account, MeteredIo};
@@ -113,7 +114,7 @@ impl KubeletApi {
             )
             .route("/portForward/{namespace}/{pod}", any(streams::port_forward))
             .route("/connect/{namespace}/{pod}/{port}", get(streams::connect))
-            .route("/volumes/{name}", delete(remove_volume))
+            .merge(volumes::routes())
             .with_state(Served {
                 pod_table,
                 files,
@@ -293,22 +294,6 @@ fn tls(access: &ClusterAccess) -> Result<ServerConfig, String> {
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
-}
-
-/// Deletes a persistent volume of the built-in provisioner.
-async fn remove_volume(State(served): State<Served>, Path(name): Path<String>) -> Response {
-    let removed = crate::io::spawn_blocking(move || {
-        crate::volume::quota::release(&served.files.persistent_dir(), &name)?;
-        served.files.remove_persistent(&name)
-    })
-    .await;
-    match removed.map_err(std::io::Error::other).flatten() {
-        Ok(()) => axum::Json(
-            serde_json::json!({"kind": "Status", "apiVersion": "v1", "status": "Success"}),
-        )
-        .into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
-    }
 }
 
 async fn pods(State(served): State<Served>) -> Response {

@@ -16,6 +16,7 @@ pub mod images;
 pub mod ingress;
 pub mod kubelet;
 pub mod load_balancer;
+pub mod local_volumes;
 pub mod network;
 pub mod node_labels;
 pub mod objects;

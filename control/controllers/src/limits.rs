@@ -148,3 +148,5 @@ pub(crate) const TAINT_RULE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Ports of mirrored subsets that share a slice. Further subsets get slices of their own.
 pub(crate) const MERGED_PORTS_MAX: usize = 100;
+/// How long the move of a local volume keeps pods from it after the mover's last renewal.
+pub(crate) const VOLUME_MOVE_LEASE: Duration = Duration::from_secs(30);

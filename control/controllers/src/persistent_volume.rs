@@ -7,6 +7,7 @@
 //! resourceVersion.
 
 mod claim;
+mod local;
 mod provision;
 mod volume;
 
@@ -130,13 +131,13 @@ impl Controller for PersistentVolumes {
         }
     }
 
-    fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, _now: Timestamp) -> Plan {
+    fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, now: Timestamp) -> Plan {
         if key.namespace.is_empty() {
             cluster
                 .volumes
                 .get(key)
                 .map_or_else(Plan::nothing, |volume| {
-                    volume::sync(cluster, volume, attempt)
+                    local::watch_move(volume, now, volume::sync(cluster, volume, attempt))
                 })
         } else {
             cluster

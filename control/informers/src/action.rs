@@ -97,6 +97,14 @@ pub enum Action {
         node: String,
         name: String,
     },
+    /// Has the node's agent keep the directory of a deleted local volume for an undo. An agent of
+    /// release 0.4.0 deletes it.
+    KeepDirectory {
+        node: String,
+        name: String,
+        /// `NAMESPACE/NAME`.
+        claim: String,
+    },
     /// Type-checks a policy against the schemas that the server publishes, and applies the warnings
     /// to its status.
     CheckTypes {

@@ -20,6 +20,7 @@ mod join;
 mod large_bodies;
 mod list_body;
 mod listener;
+mod local_volumes;
 mod metrics;
 mod monitoring;
 mod negotiate;
@@ -157,6 +158,7 @@ pub(crate) struct HttpServer {
 
 struct Inner {
     api: Api,
+    backends: Arc<Backends>,
     gate: Arc<Gate>,
     aggregator: Arc<Aggregator>,
     monitoring: Arc<Monitoring>,
@@ -297,7 +299,7 @@ impl HttpServer {
             api: api.clone(),
             pace: pace.clone(),
             gate: gate.clone(),
-            backends,
+            backends: backends.clone(),
             monitoring: monitoring.clone(),
             signing_key: signing_key.clone(),
             shutdown: shutdown.clone(),
@@ -310,6 +312,7 @@ impl HttpServer {
             openapi: Mutex::default(),
         };
         let inner = Inner {
+            backends,
             joins: Joins {
                 api: api.clone(),
                 gate: gate.clone(),

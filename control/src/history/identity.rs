@@ -131,7 +131,7 @@ pub(crate) fn prepare_creation(
         }
         "replicasets.apps" | "replicationcontrollers" => fixed("Deleted pods are replaced by new ones."),
         "statefulsets.apps" => {
-            fixed("Deleted pods are replaced by new ones. Those whose volume was deleted start empty.")
+            fixed("Deleted pods are replaced by new ones. Those whose volume is gone start empty.")
         }
         "cronjobs.batch" => fixed("Its Jobs do not come back, and it makes up for no missed run."),
         "serviceaccounts" => fixed("Its old tokens stay invalid: restart the pods that still have one."),

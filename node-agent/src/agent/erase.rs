@@ -13,6 +13,7 @@ use rustix::mount::{UnmountFlags, unmount};
 use crate::config::AgentConfig;
 use crate::io::machine::MOUNTINFO;
 use crate::io::removal::remove_tree;
+pub use crate::volume::local::describe as describe_volume;
 
 /// What an agent and its plugins create in the kubelet's directory. Seccomp profiles are the
 /// administrator's.

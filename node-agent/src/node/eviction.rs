@@ -4,7 +4,7 @@
 //! pods.
 
 pub(crate) mod availability;
-pub(super) mod disk_usage;
+pub(crate) mod disk_usage;
 pub(crate) mod driver;
 mod former_paths;
 pub(crate) mod image_collection;

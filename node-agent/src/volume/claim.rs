@@ -27,6 +27,8 @@ pub(crate) enum ClaimError {
     NoVolume(String),
     #[error("PVC is being deleted")]
     Deleted,
+    #[error("its volume is being moved to another node")]
+    Moving,
     #[error("PVC is not bound")]
     Unbound,
     #[error("PVC {claim} was not created for pod {pod} (pod is not owner)")]

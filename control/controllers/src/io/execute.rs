@@ -297,6 +297,13 @@ impl Executor {
                     .await
                     .map(|_| None)
             }
+            Action::KeepDirectory { node, name, claim } => {
+                let agent = Target::new(Resource::NODE, "", node).path();
+                let path = format!("{agent}/proxy/volumes/{name}?keep={claim}");
+                self.request(Method::DELETE, &path, None, JSON)
+                    .await
+                    .map(|_| None)
+            }
             Action::CheckTypes { policy } => self.check_types(&policy).await.map(Some),
             Action::Event(record) => {
                 self.events.record(record);
@@ -557,7 +564,7 @@ fn target_name(action: &Action) -> String {
         | Action::Certify { target, .. }
         | Action::AddToken { target, .. } => target.key.name.clone(),
         Action::Finalize { name, .. } => name.clone(),
-        Action::RemoveDirectory { name, .. } => name.clone(),
+        Action::RemoveDirectory { name, .. } | Action::KeepDirectory { name, .. } => name.clone(),
         Action::RequireEmpty { .. }
         | Action::RequireAllowed { .. }
         | Action::RequireUnused { .. }

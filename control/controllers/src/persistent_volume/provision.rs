@@ -12,6 +12,7 @@ use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
 use kontiki_informers::{object, volumes};
 use kontiki_rules::annotations::ENFORCE_SIZE;
+use kontiki_rules::local_volumes::{KEEP_DELETED, forbids_keeping};
 use serde_json::{Value, json};
 
 use super::volume::DELETION_FINALIZER;
@@ -184,6 +185,11 @@ fn create(
     });
     if let Some(choice) = class.annotation(ENFORCE_SIZE) {
         object["metadata"]["annotations"][ENFORCE_SIZE] = choice.into();
+    }
+    // The class may be deleted first, and an ephemeral volume is meant to end with its pod.
+    let is_ephemeral = claim.controller().is_some_and(|owner| owner.kind == "Pod");
+    if forbids_keeping(&class.metadata) || is_ephemeral {
+        object["metadata"]["annotations"][KEEP_DELETED] = "false".into();
     }
 
     let failure = format!(

@@ -1,4 +1,5 @@
 use kontiki_informers::action::{Action, Failure};
+use kontiki_rules::local_volumes::{KEEP_DELETED, MOVE, MOVE_EXPIRES};
 use serde_json::{Value, json};
 
 use super::*;
@@ -78,6 +79,9 @@ fn settle(simulation: &mut Simulation) -> Vec<String> {
                     Action::RequireAbsent { .. } => {}
                     Action::RemoveDirectory { node, name } => {
                         events.push(format!("remove {name} on {node}"))
+                    }
+                    Action::KeepDirectory { node, name, claim } => {
+                        events.push(format!("keep {name} of {claim} on {node}"))
                     }
                     action => {
                         simulation.apply(action);
@@ -279,8 +283,44 @@ fn a_volume_is_reclaimed_when_its_claim_is_deleted() {
     let key = Key::cluster("pvc-uid-data");
 
     let mut simulation = provisioned();
-    assert_eq!(delete_claim(&mut simulation), ["remove pvc-uid-data on n1"]);
+    assert_eq!(
+        delete_claim(&mut simulation),
+        ["keep pvc-uid-data of a/data on n1"]
+    );
     assert!(simulation.cluster.volumes.get(&key).is_none());
+
+    let unkept = json!({"metadata": {"annotations": {KEEP_DELETED: "false"}}});
+    for (kind, name) in [
+        (VOLUME, "pvc-uid-data"),
+        (Resource::STORAGE_CLASS, "local-path"),
+    ] {
+        let mut simulation = provisioned();
+        simulation.edit(&kind, &Key::cluster(name), &unkept);
+        assert_eq!(delete_claim(&mut simulation), ["remove pvc-uid-data on n1"]);
+    }
+
+    // A move that is renewed goes on, and one that is not ends.
+    let mut simulation = provisioned();
+    let mut is_moving_after = |annotations: Value| {
+        simulation.edit(
+            &VOLUME,
+            &key,
+            &json!({"metadata": {"annotations": annotations}}),
+        );
+        settle(&mut simulation);
+        simulation.now += crate::limits::VOLUME_MOVE_LEASE * 2 / 3;
+        settle(&mut simulation);
+        simulation
+            .cluster
+            .volumes
+            .get(&key)
+            .unwrap()
+            .annotation(MOVE)
+            .is_some()
+    };
+    assert!(is_moving_after(json!({MOVE: "{}"})));
+    assert!(is_moving_after(json!({MOVE_EXPIRES: null})));
+    assert!(!is_moving_after(json!({})));
 
     let mut simulation = provisioned();
     simulation.edit(
@@ -370,7 +410,7 @@ fn a_failed_deletion_is_reported_and_retried() {
     assert_eq!(phase(&simulation, "disk"), "Failed");
     assert!(matches!(
         plan(&simulation).actions().next(),
-        Some(Action::RemoveDirectory { .. })
+        Some(Action::KeepDirectory { .. })
     ));
 }
 

@@ -7,10 +7,11 @@ use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Target};
 use kontiki_informers::{object, volumes};
 use kontiki_rules::annotations::VOLUME_USED;
+use kontiki_rules::local_volumes::node_of;
 use kontiki_rules::volumes::has_run;
 use serde_json::{Value, json};
 
-use super::{CLAIM, VOLUME, claim_event, volume_event};
+use super::{CLAIM, VOLUME, claim_event, local, volume_event};
 use crate::cluster::Cluster;
 use crate::plan::{Attempt, OutcomeEvents, Plan, Step};
 
@@ -54,7 +55,9 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
 
     match volumes::volume_name(claim) {
         Some(name) if name == volume.name() => {
-            let step = set_phase(volume, "Bound", "").or_else(|| note_use(cluster, volume, key));
+            let step = set_phase(volume, "Bound", "")
+                .or_else(|| local::finish_restoration(volume))
+                .or_else(|| note_use(cluster, volume, key));
             step.map_or_else(|| expand(volume, claim), Plan::one)
         }
         // The claim got another volume, so nobody needs this one.
@@ -224,7 +227,7 @@ fn fail(volume: &PersistentVolume, reason: &'static str, message: String) -> Pla
     plan
 }
 
-/// Deletes the data, and then the volume.
+/// Has the node keep or delete the data, and then deletes the volume.
 fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Plan {
     let mut plan = Plan::nothing();
     if let Some(Failure::Rejected { message, .. } | Failure::NoResponse(message)) = &attempt.last {
@@ -242,15 +245,10 @@ fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Pl
         .map_or("", |local| &local.path);
     let directory = path.rsplit('/').next().unwrap_or_default();
     // Without the node, there is no data either.
-    if let Some(node) = cluster
-        .nodes
-        .iter()
-        .find(|node| volumes::is_reachable(volume, node))
-    {
-        let action = Action::RemoveDirectory {
-            node: node.name().to_owned(),
-            name: directory.to_owned(),
-        };
+    let nodes = || cluster.nodes.iter().map(|node| &**node);
+    let any = || nodes().find(|node| volumes::is_reachable(volume, node));
+    if let Some(node) = node_of(volume, nodes()).or_else(any) {
+        let action = local::disposal(cluster, volume, node.name(), directory);
         let outcome_events = OutcomeEvents {
             about: object::reference(&VOLUME, volume),
             component: super::COMPONENT,

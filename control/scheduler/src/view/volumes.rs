@@ -19,6 +19,7 @@ use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_informers::{capacity, object, volumes};
 use kontiki_rules::kubelet::is_kubelet;
+use kontiki_rules::local_volumes::MOVE;
 use serde_json::json;
 
 use crate::refusal::Refusal;
@@ -30,6 +31,8 @@ const WRONG_ZONE: &str = "node(s) had no available volume zone";
 const NO_ROOM: &str = "node(s) did not have enough free storage";
 const TAKEN: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by \
                      another pod";
+/// Upstream has no such reason.
+const MOVING: &str = "node(s) unavailable while a local volume is being moved";
 const VOLUME_MISSING: &str =
     "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 
@@ -193,6 +196,7 @@ impl Storage {
         }
 
         let is_elsewhere = |volume: &&Arc<PersistentVolume>| !volumes::is_reachable(volume, node);
+        let is_moving = |volume: &&Arc<PersistentVolume>| volume.annotation(MOVE).is_some();
         let sources = self.sources(&found.waiting, node);
         let lacks_room =
             found
@@ -205,6 +209,7 @@ impl Storage {
 
         let reasons = [
             (found.bound.iter().flatten().any(is_elsewhere), WRONG_NODE),
+            (found.bound.iter().flatten().any(is_moving), MOVING),
             (sources.is_none(), NOTHING_TO_BIND),
             (lacks_room, NO_ROOM),
             (found.bound.iter().any(Option::is_none), VOLUME_MISSING),

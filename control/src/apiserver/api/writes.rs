@@ -180,7 +180,14 @@ impl Api {
         body: Value,
         options: &WriteOptions,
     ) -> Result<Value, ApiError> {
-        let ctx = clock::context(&options.user);
+        let mut ctx = clock::context(&options.user);
+        if let Some(uid) = options
+            .restoration
+            .as_ref()
+            .and_then(|undo| undo.uid.as_ref())
+        {
+            ctx.uid.clone_from(uid);
+        }
         // Checked while the body is at hand, but reported after the errors of admission.
         let unversioned = verbs::check_unversioned(&body);
         let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;

@@ -196,6 +196,12 @@ impl HttpServer {
                     .await;
             }
 
+            if (what, &parts.method) == ("volumes/copy", &Method::POST) {
+                let _seat = self.inner.seats.take(&user, &attributes).await?;
+                self.inner.gate.authorize(&user, &attributes).await?;
+                return self.copy_volume(&body).boxed().await;
+            }
+
             // A certificate would outlive a token, or the right to impersonate.
             if what == "renew" && exchange.certified_node() != node_name(&user) {
                 return Err(ApiError::unauthorized());

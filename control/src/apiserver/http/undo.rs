@@ -3,7 +3,9 @@
 //! The server sends an ordinary PUT or POST to itself as the caller, so authorization, admission
 //! and audit apply. A client could not do this, because it never gets the past values of a Secret.
 //! [`writes`] prepares those requests, and [`recovery`] previews them for a whole mistake.
+//! [`kept_volume`] brings back the data of a claim.
 
+mod kept_volume;
 mod recovery;
 mod writes;
 
@@ -137,6 +139,21 @@ impl<'a> Undoing<'a> {
 
     /// Returns the response to the first write that is refused.
     async fn write(
+        &self,
+        prepared: &Prepared,
+        is_dry: bool,
+    ) -> Result<Option<Response<Body>>, ApiError> {
+        if let Some(kept) = prepared.kept.as_ref().filter(|_| !is_dry) {
+            // The volume comes back in the server's name, so only if the user may create the claim.
+            if let Some(refusal) = self.send(prepared, true).await? {
+                return Ok(Some(refusal));
+            }
+            self.bring_back(kept).await?;
+        }
+        self.send(prepared, is_dry).await
+    }
+
+    async fn send(
         &self,
         prepared: &Prepared,
         is_dry: bool,

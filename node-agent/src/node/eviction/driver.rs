@@ -1,5 +1,5 @@
-//! Watches what the node has left, removes images that no pod needs, and stops pods when that is
-//! not enough.
+//! Watches what the node has left, removes images that no pod needs and kept volumes, and stops
+//! pods when that is not enough.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -28,6 +28,7 @@ use crate::limits::{
 use crate::node::usage::PodAccount;
 use crate::node::usage::driver::UsageMonitor;
 use crate::pod::driver::pod_table::PodTable;
+use crate::volume::local::LocalVolumes;
 
 pub(crate) struct Evictor {
     pub config: Arc<AgentConfig>,
@@ -137,7 +138,7 @@ impl Evictor {
         stopping
     }
 
-    /// The shortages that remain after removing unused images.
+    /// The shortages that remain after removing unused images and kept volumes.
     async fn shortages(&self, collector: &mut ImageCollector<'_>) -> Vec<Shortage> {
         let lacks_disk = |found: &[Shortage]| {
             found
@@ -156,7 +157,33 @@ impl Evictor {
             collector.remove_all().await;
             shortages = self.observe();
         }
+        // Unlike an image, a kept volume cannot be pulled again. So only as many go as must.
+        while self.discard_kept_volume(&shortages).await {
+            shortages = self.observe();
+        }
         shortages
+    }
+
+    /// Deletes the oldest kept volume, if it is on a disk that is short. Returns whether it did.
+    async fn discard_kept_volume(&self, shortages: &[Shortage]) -> bool {
+        let volumes = LocalVolumes::of(&self.files);
+        let data_dir = &self.config.data_dir;
+        let would_help = |shortage: &Shortage| match shortage.resource {
+            Resource::Disk | Resource::Inodes => volumes.shares_disk_with(data_dir),
+            other => {
+                other.pressure() == Pressure::Disk
+                    && volumes.shares_disk_with(&data_dir.join("images"))
+            }
+        };
+        if !shortages.iter().any(would_help) {
+            return false;
+        }
+
+        let discard = move || volumes.discard_oldest().map_err(|error| error.to_string());
+        crate::io::blocking(discard).await.unwrap_or_else(|error| {
+            tracing::warn!(error, "cannot delete a kept volume");
+            false
+        })
     }
 
     fn observe(&self) -> Vec<Shortage> {

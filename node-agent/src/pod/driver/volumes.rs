@@ -24,8 +24,8 @@ use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 
 use self::error::SetUpError;
-pub(crate) use self::persistent::has_local;
 use self::persistent::linked;
+pub(crate) use self::persistent::{has_local, pods_linking};
 use crate::client::api_backoff::retry;
 use crate::client::outage::warn_unless_outage;
 use crate::io::files::Files;

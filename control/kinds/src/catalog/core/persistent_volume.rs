@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use kontiki_rules::local_volumes::MOVE;
 use kontiki_rules::names;
 use kontiki_rules::quantity::{self, Quantity};
 use kontiki_schema::status::FieldError;
@@ -223,14 +224,22 @@ impl Strategy for PersistentVolume {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        let is_moving = kontiki_schema::typed::metadata(old)
+            .annotations()
+            .contains_key(MOVE);
         let new = core_v1::PersistentVolume::of(new).spec();
         let old = core_v1::PersistentVolume::of(old).spec();
         let mut errors = Vec::new();
 
+        // The move of a local volume ends with one write, so that a failure leaves one copy in use.
+        let may_switch = is_moving && old.local().is_present() && new.local().is_present();
         let source = |spec: core_v1::PersistentVolumeSpec<'_>| {
             let mut source = spec.json().clone();
             for field in COMMON_FIELDS {
                 remove(&mut source, field);
+            }
+            if may_switch {
+                remove(&mut source, "local");
             }
             source
         };
@@ -261,6 +270,7 @@ impl Strategy for PersistentVolume {
             ));
         }
         if old.node_affinity().is_set()
+            && !may_switch
             && !same(
                 new.node_affinity().json(),
                 &with_renamed_labels(old.node_affinity().json(), new.node_affinity()),

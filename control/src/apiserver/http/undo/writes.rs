@@ -15,8 +15,9 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::super::history::access;
-use super::super::respond;
+use super::super::{local_volumes, respond};
 use super::Undoing;
+use super::kept_volume::KeptVolume;
 use crate::apiserver::api::{ObjectKey, core_kind};
 use crate::history::delta::{essence, mask};
 use crate::history::identity::{self, Surroundings, Volume};
@@ -25,7 +26,8 @@ use crate::history::restore::{self, Past};
 use crate::history::{Change, Point, Restoration, Subject, Undo};
 use crate::plan::helm::ReleaseName;
 
-const VOLUMES: &str = "persistentvolumes";
+pub(super) const VOLUMES: &str = "persistentvolumes";
+const CLAIMS: &str = "persistentvolumeclaims";
 
 #[derive(Clone, Copy)]
 pub(super) enum Goal<'a> {
@@ -41,6 +43,8 @@ pub(super) struct Prepared {
     pub writes: Vec<Write>,
     /// The versions of a Secret that a refusal may quote. Empty for other kinds.
     pub secrets: Vec<Value>,
+    /// What has to come back before the writes of a claim.
+    pub kept: Option<KeptVolume>,
 }
 
 pub(super) struct Write {
@@ -108,6 +112,11 @@ impl Undoing<'_> {
         };
 
         let former = with_former_managers(&past, live.as_ref());
+        let kept = match self.data_of(subject, &past, live.is_some()).await? {
+            Ok(kept) => kept,
+            Err(why) => return Ok(Err(why)),
+        };
+
         let mut restored = former.clone();
         let mut caveats = Vec::new();
         let mut writes = Vec::new();
@@ -116,15 +125,19 @@ impl Undoing<'_> {
                 identity::prepare_replacement(&subject.resource, &mut restored, present)
             }
             (Some(deletion), None) => {
-                let (around, release) = self
+                let (mut around, release) = self
                     .surroundings(subject, &former, &deletion.provenance.uid, earlier)
                     .await?;
+                if kept.is_some() {
+                    around.volume = Volume::Available;
+                }
                 caveats = identity::prepare_creation(&subject.resource, &mut restored, &around);
 
                 // Marked as a restoration, so that a later undo does not take it for the user's change.
                 let restoration = Restoration {
                     undoes: past.versions(),
                     has_managers: false,
+                    uid: None,
                 };
                 writes.extend(release.map(|write| Write {
                     restoration: Some(restoration),
@@ -155,7 +168,15 @@ impl Undoing<'_> {
         mask(is_secret, &mut present, &mut shown);
         if has_changes && let Some(kind) = kind {
             let versions = [&former, &restored];
-            writes.push(main_write(kind, subject, &past, versions, live.as_ref()));
+            let uid = kept.as_ref().map(|kept| kept.claim_uid.clone());
+            writes.push(main_write(
+                kind,
+                subject,
+                &past,
+                versions,
+                live.as_ref(),
+                uid,
+            ));
         }
 
         let undo = Undo {
@@ -177,7 +198,43 @@ impl Undoing<'_> {
             undo,
             writes,
             secrets,
+            kept,
         }))
+    }
+
+    /// The kept volume of a deleted claim. The inner error refuses an undo that would miss the data.
+    async fn data_of(
+        &self,
+        subject: &Subject,
+        past: &Past<'_>,
+        exists: bool,
+    ) -> Result<Result<Option<KeptVolume>, String>, ApiError> {
+        let Some(deletion) = past.deletion() else {
+            return Ok(Ok(None));
+        };
+
+        if subject.resource == VOLUMES && !exists {
+            let volume = local_volumes::typed(past.object.clone())?;
+            let policy = text(&past.object, "/spec/persistentVolumeReclaimPolicy");
+            if policy == "Delete" && self.find_data(&volume).await?.is_some() {
+                return Ok(Err("it comes back with the undo of its claim".to_owned()));
+            }
+        }
+        if subject.resource != CLAIMS {
+            return Ok(Ok(None));
+        }
+
+        let name = text(&deletion.before, "/spec/volumeName");
+        Ok(
+            match self.kept_volume(name, &deletion.provenance.uid).await? {
+                Some(_) if exists => Err(format!(
+                    "its data is kept, but another claim has its name now. Stop what creates that one, \
+                 delete it, and run `kontiki undo -n {} pvc/{} --before {}`",
+                    subject.namespace, subject.name, past.undone[0].version,
+                )),
+                kept => Ok(kept),
+            },
+        )
     }
 
     /// Also returns the write that frees a claim's volume for it.
@@ -274,7 +331,7 @@ impl Undoing<'_> {
         Ok((volume, release))
     }
 
-    async fn find(
+    pub(super) async fn find(
         &self,
         kind: &Arc<Kind>,
         namespace: &str,
@@ -306,6 +363,7 @@ fn main_write(
     past: &Past<'_>,
     [former, restored]: [&Value; 2],
     live: Option<&Value>,
+    uid: Option<String>,
 ) -> Write {
     let (method, name, mut body) = match live {
         Some(live) => (
@@ -322,6 +380,7 @@ fn main_write(
     let restoration = Restoration {
         undoes: past.versions(),
         has_managers: !typed::metadata(&body).managed_fields().is_empty(),
+        uid,
     };
 
     Write {

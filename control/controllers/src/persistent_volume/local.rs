@@ -1,0 +1,75 @@
+//! The controller's part in keeping, restoring and moving the volumes of the built-in provisioner.
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::action::Action;
+use kontiki_informers::object::Object;
+use kontiki_informers::resource::Key;
+use kontiki_informers::{object, volumes};
+use kontiki_rules::local_volumes::{self, MOVE, MOVE_EXPIRES, RESTORES, forbids_keeping};
+use serde_json::{Value, json};
+
+use super::VOLUME;
+use crate::cluster::Cluster;
+use crate::limits::VOLUME_MOVE_LEASE;
+use crate::plan::{Plan, Step};
+
+/// What the node does with the directory `name` of a deleted volume.
+pub(super) fn disposal(
+    cluster: &Cluster,
+    volume: &PersistentVolume,
+    node: &str,
+    name: &str,
+) -> Action {
+    let node = node.to_owned();
+    let name = name.to_owned();
+
+    let class = cluster
+        .storage_classes
+        .get(&Key::cluster(volumes::class_name(volume)));
+    if forbids_keeping(&volume.metadata)
+        || class.is_some_and(|class| forbids_keeping(&class.metadata))
+    {
+        return Action::RemoveDirectory { node, name };
+    }
+    let claim = local_volumes::claim_of(volume).unwrap_or_default();
+    Action::KeepDirectory { node, name, claim }
+}
+
+/// Gives a bound volume that an undo has brought back its reclaim policy again. The undo creates the
+/// volume before its claim, so only `Retain` has kept it until now.
+pub(super) fn finish_restoration(volume: &PersistentVolume) -> Option<Step> {
+    volume.annotation(RESTORES)?;
+    let change = json!({
+        "metadata": {"annotations": {RESTORES: null}},
+        "spec": {"persistentVolumeReclaimPolicy": "Delete"},
+    });
+    Some(object::patch(&VOLUME, volume, None, change).into())
+}
+
+/// Adds to `otherwise` that a move ends when its mover stops renewing it. Pods then start with the
+/// volume where it was.
+pub(super) fn watch_move(volume: &PersistentVolume, now: Timestamp, mut otherwise: Plan) -> Plan {
+    if volume.annotation(MOVE).is_none() {
+        return otherwise;
+    }
+
+    let annotate = |annotations: Value| {
+        let change = json!({"metadata": {"annotations": annotations}});
+        Plan::one(object::patch(&VOLUME, volume, None, change))
+    };
+    let expiry = volume
+        .annotation(MOVE_EXPIRES)
+        .and_then(|time| time.parse::<Timestamp>().ok());
+    let latest = now + VOLUME_MOVE_LEASE;
+
+    match expiry {
+        Some(expiry) if expiry <= now => annotate(json!({MOVE: null, MOVE_EXPIRES: null})),
+        // A later one comes from a clock that was ahead.
+        Some(expiry) if expiry <= latest => {
+            otherwise.wake(expiry);
+            otherwise
+        }
+        _ => annotate(json!({MOVE_EXPIRES: latest.to_string()})),
+    }
+}

@@ -1,0 +1,169 @@
+//! Writes a [`stream`](super::stream) into an empty directory.
+//!
+//! The sender is another node, which is not trusted. Each name is a single component, each file is
+//! created exclusively in a directory that this import has made, and no symlink is followed.
+
+use std::ffi::OsStr;
+use std::io::{self, Read, Seek as _, SeekFrom};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::lchown;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Timespec, Timestamps, XattrFlags};
+
+use super::stream::{File, Frame, invalid, path_of, travels};
+use crate::io::directory::{Directory, component};
+use crate::io::with_path;
+use crate::limits::MOVED_DEPTH_MAX;
+
+struct Import<'a> {
+    input: &'a mut dyn Read,
+    root: &'a Directory,
+}
+
+/// Fills the directory `name`, and returns the sender's digest.
+pub(super) fn read(parent: &Directory, name: &str, input: &mut dyn Read) -> io::Result<Vec<u8>> {
+    let top = match Frame::read(input)? {
+        Frame::File(file) if FileType::from_raw_mode(file.mode) == FileType::Directory => file,
+        _ => return Err(invalid("the volume is not a directory")),
+    };
+
+    let root = &parent.enter_same_mount(name.as_ref())?;
+    Import {
+        input: &mut *input,
+        root,
+    }
+    .children(root, 0)?;
+    set_metadata(parent, name.as_ref(), &top)?;
+
+    match Frame::read(input)? {
+        Frame::End { digest } => Ok(digest),
+        _ => Err(out_of_order()),
+    }
+}
+
+impl Import<'_> {
+    fn children(&mut self, directory: &Directory, depth: usize) -> io::Result<()> {
+        if depth > MOVED_DEPTH_MAX {
+            return Err(invalid("directories are nested too deeply"));
+        }
+
+        loop {
+            match Frame::read(self.input)? {
+                Frame::File(file) => self.create(directory, &file, depth)?,
+                Frame::HardLink { name, path } => self.link(directory, checked(&name)?, &path)?,
+                Frame::Close => return Ok(()),
+                Frame::Data { .. } | Frame::End { .. } | Frame::Failed(_) => {
+                    return Err(out_of_order());
+                }
+            }
+        }
+    }
+
+    fn create(&mut self, parent: &Directory, file: &File, depth: usize) -> io::Result<()> {
+        let name = checked(&file.name)?;
+        match FileType::from_raw_mode(file.mode) {
+            FileType::Directory => {
+                rustix::fs::mkdirat(parent, name, Mode::RWXU)?;
+                self.children(&parent.enter_same_mount(name)?, depth + 1)?;
+            }
+            FileType::RegularFile => {
+                let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
+                let created = rustix::fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?;
+                self.data(created.into(), file.size)?;
+            }
+            FileType::Symlink => {
+                parent.make_link(OsStr::from_bytes(&file.target).as_ref(), name)?
+            }
+            FileType::Unknown => return Err(invalid("a file has an unknown type")),
+            special => rustix::fs::mknodat(parent, name, special, Mode::empty(), file.device)?,
+        }
+
+        // Last: new entries would inherit a directory's ACL, and change its time.
+        set_metadata(parent, name, file).map_err(|error| with_path(Path::new(name), error))
+    }
+
+    fn data(&mut self, mut file: std::fs::File, size: u64) -> io::Result<()> {
+        loop {
+            match Frame::read(self.input)? {
+                Frame::Data { offset, len } => {
+                    file.seek(SeekFrom::Start(offset))?;
+                    // If the stream ends early, reading the next frame fails.
+                    io::copy(&mut (&mut *self.input).take(len), &mut file)?;
+                }
+                Frame::Close => return file.set_len(size),
+                _ => return Err(out_of_order()),
+            }
+        }
+    }
+
+    fn link(&self, parent: &Directory, name: &OsStr, path: &[Vec<u8>]) -> io::Result<()> {
+        let (first_name, directories) = path.split_last().ok_or_else(out_of_order)?;
+        let mut holder = self.root.enter("")?;
+        for directory in directories {
+            holder = holder.enter_same_mount(checked(directory)?)?;
+        }
+        Ok(rustix::fs::linkat(
+            &holder,
+            checked(first_name)?,
+            parent,
+            name,
+            AtFlags::empty(),
+        )?)
+    }
+}
+
+/// The entry has just been created with the type that `file` says.
+fn set_metadata(parent: &Directory, name: &OsStr, file: &File) -> io::Result<()> {
+    let path = path_of(parent, name);
+    // First, because it clears the set-user-id bit and file capabilities.
+    lchown(&path, Some(file.owner), Some(file.group))?;
+
+    for attribute in file
+        .attributes
+        .iter()
+        .filter(|attribute| travels(&attribute.name))
+    {
+        let name = attribute.name.as_slice();
+        rustix::fs::lsetxattr(&path, name, &attribute.value, XattrFlags::empty()).map_err(
+            |error| {
+                io::Error::other(format!(
+                    "cannot set the attribute {}: {error}",
+                    name.escape_ascii()
+                ))
+            },
+        )?;
+    }
+    // A symlink has no mode, and `chmod` would follow it.
+    if FileType::from_raw_mode(file.mode) != FileType::Symlink {
+        rustix::fs::chmodat(
+            parent,
+            name,
+            Mode::from_raw_mode(file.mode),
+            AtFlags::empty(),
+        )?;
+    }
+
+    let time = Timespec {
+        tv_sec: file.modified_s,
+        tv_nsec: file.modified_ns,
+    };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    Ok(rustix::fs::utimensat(
+        parent,
+        name,
+        &times,
+        AtFlags::SYMLINK_NOFOLLOW,
+    )?)
+}
+
+fn checked(name: &[u8]) -> io::Result<&OsStr> {
+    component(OsStr::from_bytes(name))
+}
+
+fn out_of_order() -> io::Error {
+    invalid("the other node has sent a malformed volume")
+}
