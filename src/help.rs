@@ -41,6 +41,7 @@ const GROUPS: [(&str, &[Entry]); 5] = [
             ("backup", "Save, list, verify and restore backups"),
             ("member", "List and remove servers"),
             ("upgrade", "Take a new release through the cluster"),
+            ("volume", "Move a local volume to another node"),
             ("rotate", "Replace the cluster's keys"),
             ("recover", "Go on with one server after the quorum is lost"),
             (

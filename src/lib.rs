@@ -78,6 +78,8 @@ enum Command {
     Status(status::Arguments),
     /// List and remove the servers of the cluster.
     Member(member::Arguments),
+    /// Move a local volume to another node.
+    Volume(crate::commands::operate::volume::Arguments),
     /// Remove Kontiki's pods, links, rules, cgroups and data from this machine.
     Reset(reset::Arguments),
     /// Examine whether this machine can run a cluster, and print the remedy for each problem. In a
@@ -202,6 +204,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::Up(arguments) => up::run(&arguments),
         Command::Status(arguments) => return status::run(&arguments),
         Command::Member(arguments) => member::run(&arguments),
+        Command::Volume(arguments) => crate::commands::operate::volume::run(&arguments),
         Command::Reset(arguments) => reset::run(&arguments),
         Command::Dev(arguments) => return exit_code(dev::run(&arguments)),
         Command::Server(arguments) => server::run(&arguments),

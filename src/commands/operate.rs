@@ -9,3 +9,4 @@ pub mod snapshot;
 pub mod token;
 pub mod undo;
 pub mod upgrade;
+pub mod volume;

@@ -2,8 +2,8 @@
 //!
 //! It asks each member on its peer port, so it needs neither quorum nor a running server on this
 //! machine. [`survey`] asks, [`report`] judges, [`text`] prints. [`note`] is the server's side.
-//! [`applications`] adds what `kontiki why` finds. Away from a server, [`remote`] has one do the
-//! asking.
+//! [`applications`] adds what `kontiki why` finds, and [`volumes`] what the nodes hold. Away from a
+//! server, [`remote`] has one do the asking.
 
 mod applications;
 mod bundle;
@@ -14,6 +14,7 @@ pub mod silence;
 pub mod stall;
 pub mod survey;
 pub mod text;
+pub mod volumes;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -25,6 +26,7 @@ use kontiki_admin::{local, net};
 use kontiki_backup;
 
 use self::report::{Report, Severity};
+use self::volumes::Volumes;
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -81,12 +83,26 @@ fn show(arguments: &Arguments) -> Result<Severity> {
     }
 
     let (report, api) = assessed?;
-    let found = runtime.block_on(applications::find(api, &report));
+    let usable = api
+        .as_ref()
+        .ok()
+        .filter(|_| report.quorum.has_quorum)
+        .cloned();
+    let (found, volumes) = runtime.block_on(futures::future::join(
+        applications::find(api, &report),
+        Volumes::survey(usable),
+    ));
+
     match arguments.output {
-        Format::Text => print(applications::text(&report, &found, Timestamp::now())),
+        Format::Text => {
+            let now = Timestamp::now();
+            let volumes = volumes.map(|volumes| volumes.text(now)).unwrap_or_default();
+            print(applications::text(&report, &found, now) + &volumes);
+        }
         Format::Json => {
             let mut all = serde_json::to_value(&report)?;
             all["applications"] = serde_json::to_value(found.ok())?;
+            all["localVolumes"] = serde_json::to_value(volumes)?;
             print(format!("{}\n", serde_json::to_string_pretty(&all)?));
         }
     }

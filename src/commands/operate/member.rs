@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::commands::inspect::status::report::{Member, Quorum};
 use crate::commands::inspect::status::survey::Access;
-use crate::commands::inspect::status::{Format, text};
+use crate::commands::inspect::status::{Format, text, volumes};
 
 /// The store refuses a removal until the other members have been in contact for some seconds.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -69,7 +69,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             } => print(format!("{}\n", serde_json::to_string_pretty(&members)?)),
             Command::Remove { member, confirm } => {
                 let member = find(&members, member)?;
-                confirm.ask(&plan(&members, member)?)?;
+                let plan = plan(&members, member)?;
+                let api = arguments.access.server.api().await;
+                confirm.ask(&(plan + &volumes::retirement_note(api, member.label()).await))?;
                 // First, because a server that removes itself loses its API.
                 let unlabelling = remove_role(&arguments.access.server, member.label());
                 let _ = tokio::time::timeout(UNLABEL_TIMEOUT, unlabelling).await;

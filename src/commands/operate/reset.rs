@@ -10,7 +10,7 @@ mod stop;
 
 use std::ffi::OsStr;
 use std::fs;
-use std::path::{Display, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_admin::confirm::Confirm;
@@ -227,8 +227,11 @@ impl Arguments {
                     "Delete the node's files in {}, with images and the logs of pods",
                     dir.display()
                 ));
+                let volumes = volumes
+                    .iter()
+                    .filter_map(|path| erase::describe_volume(path));
                 steps.extend(listed(
-                    &volumes,
+                    &volumes.collect::<Vec<_>>(),
                     |volume| format!("DELETE THE VOLUME {volume}"),
                     "DELETE",
                     "MORE VOLUMES",
@@ -263,7 +266,7 @@ impl Arguments {
 
 fn keep(kept: &[PathBuf]) -> Vec<String> {
     listed(
-        kept,
+        &kept.iter().map(|path| path.display()).collect::<Vec<_>>(),
         |path| format!("Keep {path}, which is mounted or not this machine's own"),
         "Keep",
         "more such files",
@@ -271,19 +274,10 @@ fn keep(kept: &[PathBuf]) -> Vec<String> {
 }
 
 /// A step for each of the first paths, and one that counts the others.
-fn listed(
-    paths: &[PathBuf],
-    step: impl Fn(Display<'_>) -> String,
-    verb: &str,
-    others: &str,
-) -> Vec<String> {
+fn listed<T>(paths: &[T], step: impl Fn(&T) -> String, verb: &str, others: &str) -> Vec<String> {
     let (shown, further) = paths.split_at(paths.len().min(PATHS_SHOWN_MAX));
     let further = (!further.is_empty()).then(|| format!("{verb} {} {others}", further.len()));
-    shown
-        .iter()
-        .map(|path| step(path.display()))
-        .chain(further)
-        .collect()
+    shown.iter().map(step).chain(further).collect()
 }
 
 fn delete(dir: &Path, role: &str) -> Result<()> {

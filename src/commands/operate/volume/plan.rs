@@ -1,0 +1,229 @@
+//! Decides whether a local volume can move, and what that means for its pods. Pure.
+
+use anyhow::{Context as _, Result, ensure};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kontiki_rules::affinity;
+use kontiki_rules::annotations::VOLUME_DIRECTORY;
+use kontiki_rules::local_volumes::{Move, directory_of, node_of};
+use kontiki_rules::text::escaped;
+use kube::ResourceExt as _;
+
+pub const HOSTNAME: &str = "kubernetes.io/hostname";
+
+#[derive(Debug)]
+pub struct Plan {
+    pub namespace: String,
+    pub claim: String,
+    pub volume: String,
+    pub source: String,
+    pub source_directory: String,
+    pub target: String,
+    /// The target's label [`HOSTNAME`].
+    pub target_host: String,
+    /// Where the target has its volumes.
+    pub target_parent: String,
+    /// What the user has to know before the move.
+    notes: Vec<String>,
+}
+
+impl Plan {
+    pub fn new(
+        claim: &PersistentVolumeClaim,
+        volume: &PersistentVolume,
+        nodes: &[Node],
+        pods: &[Pod],
+        target: &str,
+    ) -> Result<Self> {
+        let name = volume.name_any();
+        // A tenant can name any volume in a claim.
+        let holder = volume
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.claim_ref.as_ref()?.uid.clone());
+        ensure!(
+            holder == claim.uid(),
+            "the claim is not bound to the volume {name}"
+        );
+        ensure!(
+            claim.metadata.deletion_timestamp.is_none(),
+            "the claim is being deleted"
+        );
+        ensure!(
+            claim
+                .owner_references()
+                .iter()
+                .all(|owner| owner.kind != "Pod"),
+            "the volume is ephemeral, so it ends with its pod"
+        );
+
+        let directory = directory_of(volume);
+        let directory = directory
+            .with_context(|| format!("{name} is not a volume of the built-in provisioner"))?;
+        let source = node_of(volume, nodes)
+            .with_context(|| format!("the node of the volume {name} is gone"))?;
+
+        let node = nodes.iter().find(|node| node.name_any() == target);
+        let node = node.with_context(|| format!("the cluster has no node {target}"))?;
+        let parent = node.annotations().get(VOLUME_DIRECTORY);
+        let parent =
+            parent.with_context(|| format!("node {target} has no directory for volumes"))?;
+        let host = node.labels().get(HOSTNAME);
+        let host = host.with_context(|| format!("node {target} has no label {HOSTNAME}"))?;
+
+        let users = pods.iter().filter(|pod| needs(pod, &claim.name_any()));
+        let mut notes: Vec<String> = users.flat_map(|pod| fate(pod, node)).collect();
+        notes.extend(
+            Move::of(volume).map(|other| format!("End the unfinished move to {}", other.node)),
+        );
+
+        Ok(Self {
+            namespace: claim.namespace().unwrap_or_default(),
+            claim: claim.name_any(),
+            volume: name,
+            source: source.name_any(),
+            source_directory: directory.to_owned(),
+            target: target.to_owned(),
+            target_host: host.clone(),
+            target_parent: parent.clone(),
+            notes,
+        })
+    }
+
+    pub fn text(&self) -> String {
+        let Self {
+            namespace,
+            claim,
+            source,
+            target,
+            ..
+        } = self;
+        let last = format!("Move the volume of {namespace}/{claim} from {source} to {target}");
+        let steps = self.notes.iter().chain([&last]);
+        let steps: String = steps
+            .map(|step| format!("  - {}\n", escaped(step)))
+            .collect();
+        format!("This will:\n{steps}")
+    }
+}
+
+/// Whether the pod has the claim, and has not ended.
+pub fn needs(pod: &Pod, claim: &str) -> bool {
+    let phase = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
+    claims_of(pod).any(|name| name == claim) && !matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+pub fn node_name(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref()
+}
+
+fn claims_of(pod: &Pod) -> impl Iterator<Item = &str> {
+    let volumes = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.filter_map(|volume| Some(volume.persistent_volume_claim.as_ref()?.claim_name.as_str()))
+}
+
+fn fate(pod: &Pod, target: &Node) -> Option<String> {
+    node_name(pod)?;
+    let outlook = if pod.owner_references().is_empty() {
+        ", WHICH NOTHING CREATES AGAIN"
+    } else if !affinity::accepts(pod, target) {
+        ", WHOSE NODE SELECTOR OR AFFINITY EXCLUDES THE NEW NODE"
+    } else if target.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
+        ", WHOSE SUCCESSOR WAITS UNTIL THE NEW NODE IS UNCORDONED"
+    } else if claims_of(pod).nth(1).is_some() {
+        ", whose successor starts only once all its local volumes are on one node"
+    } else {
+        ""
+    };
+    Some(format!("Delete the pod {}{outlook}", pod.name_any()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    /// The plan or its refusal, after one field has been changed.
+    fn planned(pointer: &str, value: Value) -> String {
+        let node = |name: &str| json!({"metadata": {"name": name, "labels": {HOSTNAME: name}, "annotations": {VOLUME_DIRECTORY: "/v"}}});
+        let owner =
+            json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "s"});
+        let on_a =
+            json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": ["a"]}]});
+        let mut all = json!({
+            "claim": {"metadata": {"namespace": "shop", "name": "data", "uid": "c", "ownerReferences": [owner]}},
+            "volume": {
+                "metadata": {"name": "pvc-c", "annotations": {"pv.kubernetes.io/provisioned-by": "kontiki/local-path"}},
+                "spec": {"claimRef": {"uid": "c"}, "local": {"path": "/v/pvc-c"}, "nodeAffinity": {"required": {"nodeSelectorTerms": [on_a]}}},
+            },
+            "nodes": [node("a"), node("b")],
+            "pod": {
+                "metadata": {"name": "db-0", "ownerReferences": [owner]},
+                "spec": {"containers": [], "nodeName": "a", "nodeSelector": {}, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]},
+            },
+        });
+        *all.pointer_mut(pointer).unwrap() = value;
+
+        let plan = Plan::new(
+            &from_value(all["claim"].take()).unwrap(),
+            &from_value(all["volume"].take()).unwrap(),
+            &from_value::<Vec<Node>>(all["nodes"].take()).unwrap(),
+            &[from_value(all["pod"].take()).unwrap()],
+            "b",
+        );
+        plan.map_or_else(|error| error.to_string(), |plan| plan.text())
+    }
+
+    #[test]
+    fn a_move_that_cannot_work_is_refused_and_the_fate_of_pods_is_told() {
+        let table = [
+            (
+                "/pod/metadata/name",
+                json!("p"),
+                "pod p\n  - Move the volume of shop/data from a to b",
+            ),
+            (
+                "/pod/metadata/ownerReferences",
+                json!([]),
+                "NOTHING CREATES AGAIN",
+            ),
+            (
+                "/pod/spec/nodeSelector",
+                json!({HOSTNAME: "a"}),
+                "EXCLUDES THE NEW NODE",
+            ),
+            (
+                "/volume/spec/claimRef/uid",
+                json!("other"),
+                "not bound to the volume",
+            ),
+            (
+                "/volume/metadata/annotations",
+                json!({}),
+                "not a volume of the built-in",
+            ),
+            (
+                "/claim/metadata/ownerReferences/0/kind",
+                json!("Pod"),
+                "ephemeral",
+            ),
+            ("/nodes/0/metadata/labels", json!({}), "is gone"),
+            ("/nodes/1/metadata/name", json!("c"), "no node b"),
+            (
+                "/nodes/1/metadata/annotations",
+                json!({}),
+                "no directory for volumes",
+            ),
+        ];
+        for (pointer, value, expected) in table {
+            let said = planned(pointer, value);
+            assert!(said.contains(expected), "{pointer}: {said}");
+        }
+    }
+}
