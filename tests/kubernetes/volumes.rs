@@ -1,6 +1,8 @@
 //! Persistent volumes on a whole cluster: kubectl, a server, two node agents.
 
 mod flex;
+mod kept;
+mod moving;
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -21,6 +21,7 @@ mod plan;
 mod runs;
 mod status;
 mod upgrading;
+mod volumes;
 
 use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -9,6 +9,7 @@ use super::clients::Promise::{self, Everything, Nothing, Writes};
 use super::disk::FileSystem;
 use super::fault::Fault;
 use super::lab::{Lab, NAMES, TIMEOUT, others};
+use super::volumes::{self, Power};
 use super::{accidents, clock, gray, operations, overlaps, status, upgrading};
 use crate::support::wait_for;
 use Target::{Follower, Leader};
@@ -38,6 +39,11 @@ const STEPS: &[Step] = &[
     step("rotate", FOUNDER, Everything, operations::rotate),
     step("upgrade", FOUNDER, Everything, upgrading::upgrade),
     step("power-loss-in-upgrade", Follower, Nothing, upgrading::lose_power_in_upgrade),
+    step("move-volume", FOUNDER, Everything, |lab, at| volumes::move_away(lab, at, Power::Stays)),
+    step("undo-volume", FOUNDER, Everything, |lab, at| volumes::undo(lab, at, Power::Stays)),
+    // The machine that loses power may be one of the clients'.
+    step("power-loss-in-move", FOUNDER, Nothing, |lab, at| volumes::move_away(lab, at, Power::Fails)),
+    step("power-loss-in-undo", FOUNDER, Nothing, |lab, at| volumes::undo(lab, at, Power::Fails)),
 
     step("large-packets-lost", Leader, Everything, |lab, at| gray::endure(lab, at, Fault::LargePacketsLost)),
     // A node behind a slow link may stay Ready, and then its replica answers slowly.

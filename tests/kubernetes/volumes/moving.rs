@@ -1,0 +1,130 @@
+//! `kontiki volume move`, and who may use it. The drill interrupts it.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+use super::super::history::{run, words};
+use super::kept::{application, await_starts};
+use crate::support::dev::Dev;
+use crate::support::succeed;
+
+const FILL: &str = "cd /data && mkdir d && dd if=/dev/urandom of=d/file bs=1M count=8 seek=1000 2>&1 && \
+                    chown 12:34 d/file && chmod 4750 d/file && ln d/file same && ln -s /etc outside && mkfifo fifo";
+const LIST: &str = "cd /data && stat -c '%N %f %u %g %h %Y' . d d/file same outside fifo && \
+                    dd if=same bs=1M skip=999 2>/dev/null | md5sum";
+
+/// Unmounts when it is dropped.
+struct Mounted(PathBuf);
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        let _ = rustix::mount::unmount(&self.0, rustix::mount::UnmountFlags::DETACH);
+    }
+}
+
+#[test]
+fn an_administrator_moves_a_volume_and_a_failure_leaves_it_in_use() {
+    let mut dev = Dev::start(1, 2);
+    let kubectl = dev.kubectl();
+    let admin = dev.kubeconfig();
+    let in_pod = |script: &str| kubectl.run(&["exec", "deployment/db", "--", "sh", "-c", script]);
+    let node = || kubectl.field("pods", ".items[*].spec.nodeName");
+    let directory = || PathBuf::from(kubectl.field("pv", ".items[0].spec.local.path"));
+
+    kubectl.file("apply", &application("db"));
+    await_starts(&kubectl, "db", "x");
+    in_pod(&format!("{FILL} && mkdir mounted"));
+    let files = in_pod(LIST);
+    let source = node();
+    let old = directory();
+    let nodes = kubectl.field("nodes", ".items[*].metadata.name");
+    let target = nodes.split(' ').find(|name| *name != source).unwrap();
+    let line = format!("volume move db --to {target} --yes");
+
+    // A namespace's administrator, a reader of everything, and a node.
+    kubectl.run(&words(
+        "create rolebinding ann --clusterrole=admin --user=ann",
+    ));
+    kubectl.run(&words(
+        "create clusterrole read --verb=get,list --resource=pv,pvc,pods,nodes,nodes/proxy",
+    ));
+    kubectl.run(&words(
+        "create clusterrolebinding bob --clusterrole=read --user=bob",
+    ));
+    let copy = kubectl.manifest(r#"{"volume": "any"}"#);
+    let export = format!(
+        "/api/v1/nodes/{source}/proxy/volumes/{}/export",
+        old.file_name().unwrap().display()
+    );
+    for user in ["ann", "bob"] {
+        let refusal = run(&dev.kubeconfig_of(user), &line).unwrap_err();
+        assert!(refusal.contains("forbidden"), "{user}: {refusal}");
+    }
+    for (user, group) in [
+        ("ann", "staff"),
+        ("bob", "staff"),
+        (&format!("system:node:{target}"), "system:nodes"),
+    ] {
+        let user = kubectl
+            .with(format!("--as={user}"))
+            .with(format!("--as-group={group}"));
+        for path in ["/kontiki/v1/volumes/copy", &export] {
+            let refusal =
+                user.refused(&["create", "--raw", path, "-f", copy.path().to_str().unwrap()]);
+            assert!(refusal.contains("Forbidden"), "{refusal}");
+        }
+    }
+    assert!(!kubectl.succeeds(&["--as=bob", "get", "--raw", &export]));
+    let busy = kubectl.refused(&["create", "--raw", &export, "-f", "/dev/null"]);
+    assert!(busy.contains("conflict"), "{busy}");
+
+    // Outside of a move, a volume's place stays immutable.
+    let volume = format!("pv/{}", kubectl.field("pvc/db", ".spec.volumeName"));
+    let elsewhere = r#"-p={"spec":{"local":{"path":"/etc"}}}"#;
+    assert!(
+        kubectl
+            .refused(&["patch", &volume, elsewhere])
+            .contains("immutable")
+    );
+    await_starts(&kubectl, "db", "x");
+
+    let mounted = Mounted(old.join("mounted"));
+    succeed(
+        Command::new("mount")
+            .args(["-t", "tmpfs", "none"])
+            .arg(&mounted.0),
+    );
+    let failure = run(admin, &line).unwrap_err();
+    assert!(
+        failure.contains("has not moved") && failure.contains("mounted: it is a mount point"),
+        "{failure}"
+    );
+    await_starts(&kubectl, "db", "xx");
+    assert_eq!((node(), directory()), (source, old.clone()));
+    drop(mounted);
+
+    kubectl.run(&words(
+        "create clusterrolebinding cat --clusterrole=cluster-admin --user=cat",
+    ));
+    let said = run(&dev.kubeconfig_of("cat"), &line).unwrap();
+    assert!(said.contains("Copied and verified"), "{said}");
+    await_starts(&kubectl, "db", "xxx");
+    assert_eq!((node().as_str(), in_pod(LIST)), (target, files));
+    assert!(directory().join("same").metadata().unwrap().blocks() < 20_000);
+    assert!(!old.exists());
+
+    let status = run(admin, "status").unwrap_or_else(|said| said);
+    assert!(
+        status.contains(&format!("LOCAL CLAIMS\n{target}  default/db\n")),
+        "{status}"
+    );
+    assert!(!run(admin, &line).unwrap().contains("Stopping"));
+
+    // The undo finds the volume at its new place.
+    kubectl.run(&words("delete deployment/db pvc/db"));
+    run(admin, "undo pvc/db --yes").unwrap();
+    run(admin, "undo deployment/db --yes").unwrap();
+    await_starts(&kubectl, "db", "xxxx");
+    dev.stop();
+}
