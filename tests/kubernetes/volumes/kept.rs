@@ -86,6 +86,15 @@ fn only_the_undo_of_its_own_claim_brings_a_deleted_volume_back() {
         "{status}"
     );
     assert!(admin(&format!("undo pv/{volume} --yes")).contains("the undo of its claim"));
+
+    // Without the node, the claim would get an empty volume for good.
+    dev.kill("node-1");
+    assert!(admin("undo namespace/shop --yes").contains("Try again once its node runs"));
+    assert!(!kubectl.succeeds(&words("get namespace shop")));
+    dev.restart("node-1");
+    wait_for("the node to answer", TIMEOUT, || {
+        admin("status").contains("Kept volumes").then_some(())
+    });
     assert!(admin("undo namespace/shop --yes").contains("with the data that is there"));
     await_starts(&shop, "db", "xx");
     kubectl.await_field(
@@ -153,9 +162,10 @@ fn a_kept_volume_goes_before_a_pod_is_evicted() {
     machine.succeed("mkdir /var/lib/kontiki && mount -t tmpfs -o size=600m disk /var/lib/kontiki");
     let image = busybox_image(dir.path());
     let flags = "--eviction-hard 'nodefs.available<100Mi' --image-gc-high-threshold 100";
-    machine.spawn(
-        "up",
-        &format!("kontiki up {flags} --image busybox={}", image.display()),
+    let agent = machine.create_cluster("").swap_remove(1);
+    machine.spawn_agent_with_thresholds(
+        &format!("{agent} --image busybox={}", image.display()),
+        flags,
     );
     machine.await_node("only");
 

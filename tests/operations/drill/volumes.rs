@@ -109,7 +109,11 @@ pub fn undo(lab: &mut Lab, at: usize, power: Power) {
         spin(&lab.machines[other], &format!("grep -q is.restored {log}"));
         cut_power(lab, victim);
         await_end(&lab.machines[other], "undo");
-        note(lab.machines[other].logged("undo").trim());
+        note(
+            lab.machines[other]
+                .succeed(&format!("tail -1 {log}"))
+                .trim(),
+        );
         reboot(lab, victim);
     } else {
         lab.perhaps_interrupt(other, UNDO);

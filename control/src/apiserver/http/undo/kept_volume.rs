@@ -189,5 +189,6 @@ fn unavailable(volume: &str, why: &str) -> ApiError {
         "cannot bring back the volume {volume} yet: {why}. Try again once its node runs, or delete \
          the Node to go on without the data"
     );
-    ApiError::new(503, "ServiceUnavailable", message)
+    // Clients retry a 503 for minutes, without showing its message.
+    ApiError::new(502, "", message)
 }
