@@ -197,7 +197,7 @@ fn a_kept_volume_goes_before_a_pod_is_evicted() {
         machine.kubectl("exec deployment/stays -- cat /data/starts"),
         "x"
     );
-    let log = machine.logged("up");
+    let log = machine.logged("agent");
     assert!(
         !log.contains("below --eviction-hard") && !log.contains("evicting a pod"),
         "{log}"

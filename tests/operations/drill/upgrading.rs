@@ -8,15 +8,23 @@ use rand::Rng as _;
 use super::advice::Advice;
 use super::lab::{Lab, NAMES, TIMEOUT, note, others};
 use crate::operations::upgrade::{command, programs};
+use crate::support::visits::{self, Visitor};
 use crate::support::{poll, wait_for};
 
 /// A trial takes about this long, from the restart until the program is installed.
 const TRIAL_MS: u64 = 10_000;
 
+/// `examples/visits` must not notice.
 pub fn upgrade(lab: &mut Lab, at: usize) {
     let new = prepare(lab);
+    visits::deploy(&lab.machines);
+    let visitor = Visitor::start(&lab.machines);
+
     lab.perhaps_interrupt(at, &command(&new, ""));
     finish(lab, at, new);
+
+    note(&visitor.assert_none_failed());
+    lab.machines[0].succeed(&visits::commands("Remove"));
 }
 
 pub fn lose_power_in_upgrade(lab: &mut Lab, at: usize) {
