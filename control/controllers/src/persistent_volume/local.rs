@@ -36,8 +36,8 @@ pub(super) fn disposal(
     Action::KeepDirectory { node, name, claim }
 }
 
-/// Gives a bound volume that an undo has brought back its reclaim policy again. The undo creates the
-/// volume before its claim, so only `Retain` has kept it until now.
+/// Gives a bound volume that an undo has brought back its reclaim policy again. The undo creates
+/// the volume before its claim, so only `Retain` has kept it until now.
 pub(super) fn finish_restoration(volume: &PersistentVolume) -> Option<Step> {
     volume.annotation(RESTORES)?;
     let change = json!({

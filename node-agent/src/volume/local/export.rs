@@ -1,8 +1,8 @@
 //! Reads a volume into a [`stream`](super::stream), and computes its digest.
 //!
-//! A pod has made the tree. So each entry is opened beneath its parent, no symlink is followed, only
-//! regular files are read, and a mount point is an error. The digest leaves out what file systems
-//! store differently: which zeros are holes, and times.
+//! A pod has made the tree. So each entry is opened beneath its parent, no symlink is followed,
+//! only regular files are read, and a mount point is an error. The digest leaves out what file
+//! systems store differently: which zeros are holes, and times.
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};

@@ -1,9 +1,9 @@
 //! Gives a restored claim the local volume that its node has kept.
 //!
 //! A tenant can forge all of a claim but its uid. So the volume is taken from the history's record
-//! of the PersistentVolume, and only if that names the deleted claim's uid. It is created before the
-//! claim, and reserved for a uid that the server then gives to that claim alone. An interrupted undo
-//! therefore leaves a volume that nobody else can bind, and the next one goes on from there.
+//! of the PersistentVolume, and only if that names the deleted claim's uid. It is created before
+//! the claim, and reserved for a uid that the server then gives to that claim alone. An interrupted
+//! undo therefore leaves a volume that nobody else can bind, and the next one goes on from there.
 
 use axum::body::Body;
 use http::{Method, StatusCode};

@@ -202,7 +202,8 @@ impl Undoing<'_> {
         }))
     }
 
-    /// The kept volume of a deleted claim. The inner error refuses an undo that would miss the data.
+    /// The kept volume of a deleted claim. The inner error refuses an undo that would miss the
+    /// data.
     async fn data_of(
         &self,
         subject: &Subject,
