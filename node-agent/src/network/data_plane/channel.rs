@@ -1,7 +1,7 @@
 //! Messages over a Unix socket, each with at most one descriptor.
 //!
-//! A frame is the length of its JSON in four bytes, a byte that says whether a descriptor comes with
-//! it, and the JSON. Data planes of different releases exchange such frames, so that never changes.
+//! A frame is the length of its JSON in four bytes, a byte that says whether a descriptor comes
+//! with it, and the JSON. Different releases exchange such frames, so the format never changes.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, IoSliceMut};

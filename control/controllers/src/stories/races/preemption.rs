@@ -6,8 +6,8 @@ use super::{Open, Runs, differs, id_if};
 use crate::stories::node;
 use crate::stories::trace::{Id, Trace, Write};
 
-/// A leader binds a preemptor without knowing its nomination: another leader has deleted the victim,
-/// or the nomination was never stored. It takes the best node, which need not be the victim's.
+/// A leader binds a preemptor without knowing its nomination: another leader has deleted the
+/// victim, or the nomination was never stored. It takes the best node, which may be another.
 pub(super) fn unseen_nomination(victim: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let [calm, faulty] = runs;
     let victim_id = id_if(victim, &["Pod"])?;

@@ -1,6 +1,7 @@
 //! `pods/log`: forwards the request to the node agent that runs the pod.
 //!
-//! With the parameter [`TIMELINE`], the answer is the stages of the pod's start, for `kontiki trace`.
+//! With the parameter [`TIMELINE`], the answer is the stages of the pod's start, for
+//! `kontiki trace`.
 
 use axum::body::Body;
 use http::header::{CONTENT_TYPE, HeaderValue};
