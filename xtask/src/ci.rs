@@ -31,6 +31,7 @@ const PYTHON_SCRIPTS: &[&str] = &[
     "tests/defaults",
     "tests/harness",
     "tests/integration",
+    "tests/kubeadm",
     "tests/plan",
     "tests/pods",
     "tests/soak",

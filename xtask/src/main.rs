@@ -28,6 +28,7 @@ mod first_build;
 mod fixtures;
 mod generators;
 mod integration;
+mod kubeadm;
 mod layers;
 mod limits;
 mod model;
@@ -89,6 +90,8 @@ cargo xtask <command>
   kubelet-test     follow docs/guide/kubelet.md with a stock kubelet, kube-proxy and containerd (needs Go and micromamba)
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
+  kubeadm-test     move a cluster of real kubeadm to Kontiki under load, grow it, and move out again; takes a program
+                   other than this tree's (needs micromamba)
   s3-test  save and restore backups, and with restic a volume, through SeaweedFS from conda-forge; takes a program other
            than this tree's
   conformance      run Kubernetes' conformance suite, or the specs whose names match a regular expression; with
@@ -153,6 +156,7 @@ fn main() -> ExitCode {
         "plan-test" => pods::test_plans(&rest),
         "program-test" => pods::test_programs(&rest),
         "add-ons" => pods::test_add_ons(&rest),
+        "kubeadm-test" => kubeadm::test(&rest),
         "vm-test" => vm::test(&rest),
         "systemd-test" => crate::systemd::test(&rest),
         "upgrade-test" => upgrade::test(&rest),

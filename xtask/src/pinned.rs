@@ -88,12 +88,37 @@ pub const CONTAINERD: Release = Release {
     ],
 };
 
+/// etcd 3.5, with `etcdutl`. Debian 12's etcd has no such program.
+pub const ETCD_3_5: Release = Release {
+    suite: "trixie",
+    programs: &[
+        Pinned {
+            package: "etcd-server",
+            file: "etcd",
+            name: "etcd.3.5",
+        },
+        Pinned {
+            package: "etcd-client",
+            file: "etcdctl",
+            name: "etcdctl.3.5",
+        },
+        Pinned {
+            package: "etcd-client",
+            file: "etcdutl",
+            name: "etcdutl.3.5",
+        },
+    ],
+};
+
 /// For `cargo xtask add-ons`, on conda-forge.
 pub const HELM: &str = "kubernetes-helm=4.1.3";
 pub const PROMETHEUS: &str = "prometheus=2.34.0";
 pub const TRAEFIK: &str = "traefik=3.6.12";
 
-/// kubelet and kube-proxy, on conda-forge.
+/// For `cargo xtask kubeadm-test`, on conda-forge.
+pub const COREDNS: &str = "coredns=1.8.4";
+
+/// kubelet, kube-proxy and kubeadm, on conda-forge.
 pub const KUBELET: &str = "kubernetes-node=1.34.3";
 /// The release of the image in `examples/visits-backup`.
 pub const RESTIC: &str = "restic=0.18.1";

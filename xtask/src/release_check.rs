@@ -36,6 +36,7 @@ const SUITES: &[Suite] = &[
     suite("dist", "dist", PROGRAM),
     suite("systemd-test", "systemd-test RELEASE", PROGRAM),
     suite("containerd-test", "containerd-test RELEASE", PROGRAM),
+    suite("kubeadm-test", "kubeadm-test RELEASE --large", PROGRAM),
     suite("s3-test", "s3-test RELEASE", PROGRAM),
     suite("integration", "integration --program RELEASE", PROGRAM),
     suite("conformance", "conformance --program RELEASE", PROGRAM),

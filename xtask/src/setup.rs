@@ -154,6 +154,11 @@ pub const CONTAINERD: Needs = Needs {
     packages: &[COMPILERS, BOOTSTRAP, &[BUSYBOX, IP, RUNC, VENV]],
     pinned: &[DEBIAN_13, pinned::CONTAINERD],
 };
+/// Needed for `kubeadm-test`.
+pub const KUBEADM: Needs = Needs {
+    packages: TESTS.packages,
+    pinned: &[DEBIAN_13, pinned::CONTAINERD, pinned::ETCD_3_5],
+};
 /// Needed for `s3-test`.
 pub const S3: Needs = Needs {
     packages: &[COMPILERS, BOOTSTRAP, &[IP]],

@@ -1,0 +1,50 @@
+"""The way out: real etcd and kube-apiserver serve an export, with the commands and flags that the export prints."""
+
+import inventory
+import kubeadm
+import shop
+
+SERVING_CERTIFICATE = """
+kubeadm init phase certs apiserver --cert-dir $PWD/export/pki --kubernetes-version $(kubeadm version -o short)
+"""
+OWN_FLAGS = [
+    "--etcd-servers=http://127.0.0.1:2379",
+    "--tls-cert-file=export/pki/apiserver.crt",
+    "--tls-private-key-file=export/pki/apiserver.key",
+]
+
+
+def serve_export(site):
+    """etcd and kube-apiserver serve the same objects from `kontiki backup export`, to the same credentials."""
+    client, first = site.client, site.first
+    client.run("kubectl create secret generic newer --from-literal 'origin=written by Kontiki'")
+    client.run("kubectl create token clerk --duration 1h >newer.token")
+    objects = inventory.objects(client)
+
+    first.run("kontiki backup save last.backup")
+    for server in [first, site.second, site.third]:
+        server.stop("kontiki")
+    instructions = first.run("kontiki backup export last.backup --out export | tee export.log")
+    restore, flags = parse(instructions)
+
+    first.run(f"{restore} --data-dir exported.etcd")
+    first.start("etcd", "exec etcd --data-dir exported.etcd")
+    first.run(SERVING_CERTIFICATE)
+    first.start("kube-apiserver", f"exec kube-apiserver {' '.join(flags + OWN_FLAGS)}")
+    kubeadm.await_api(site, first, "kube-apiserver")
+
+    inventory.assert_kept(objects, inventory.objects(client))
+    shop.old_tokens_work(client)
+    shop.token_works(client, "newer.token")
+    shop.secrets_are_readable(client)
+    shop.the_webhook_decides(client)
+
+    stored = first.run("etcdctl get /registry/secrets/shop/newer --print-value-only | head -c 8")
+    assert stored == "k8s:enc:", f"the export has a Secret as {stored!r}"
+
+
+def parse(instructions):
+    """Returns the command that restores the snapshot, and the flags for kube-apiserver."""
+    lines = [line.strip() for line in instructions.partition("kube-controller-manager")[0].splitlines()]
+    [restore] = [line for line in lines if line.startswith("etcdutl ")]
+    return restore, [line for line in lines if line.startswith("--")]
