@@ -13,6 +13,7 @@ mod format;
 pub mod export;
 pub mod import;
 pub mod reader;
+pub mod rewrite;
 #[cfg(test)]
 mod roundtrip_tests;
 pub mod schema;
