@@ -86,14 +86,33 @@ impl Position<'_> {
 /// Decodes a `k8s\0` envelope, including `apiVersion` and `kind`. 400 for an invalid message or an
 /// unknown kind.
 pub fn decode(body: &[u8]) -> Result<(Gvk, Value), ApiError> {
-    let refuse = |why: &dyn std::fmt::Display| {
-        ApiError::bad_request(format!("invalid protobuf body: {why}"))
+    decode_unknown(&open(body)?)
+}
+
+/// The `apiVersion` of a `k8s\0` envelope. 400 if it is invalid.
+pub fn api_version(body: &[u8]) -> Result<&str, ApiError> {
+    Ok(open(body)?.api_version)
+}
+
+/// Like [`decode`], for a message of a former version whose fields have the same numbers in
+/// `api_version`.
+pub fn decode_as(body: &[u8], api_version: &str) -> Result<Value, ApiError> {
+    let unknown = Unknown {
+        api_version,
+        ..open(body)?
     };
+    Ok(decode_unknown(&unknown)?.1)
+}
+
+fn open(body: &[u8]) -> Result<Unknown<'_>, ApiError> {
     let body = body.strip_prefix(MAGIC).ok_or_else(|| {
         ApiError::bad_request("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")
     })?;
-    let unknown = Unknown::parse(body).map_err(|e| refuse(&e))?;
+    Unknown::parse(body)
+        .map_err(|why| ApiError::bad_request(format!("invalid protobuf body: {why}")))
+}
 
+fn decode_unknown(unknown: &Unknown<'_>) -> Result<(Gvk, Value), ApiError> {
     let gvk = Gvk::from_api_version(unknown.api_version, unknown.kind);
     let Some(message) = Table::get().kind(&gvk) else {
         let Unknown {
