@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, OptionFuture};
 use kontiki_auth::authentication::configuration::Anonymous;
 use kontiki_auth::authentication::provider::Provider;
+use kontiki_auth::authentication::token::Issuer;
 use kontiki_auth::authentication::user;
 use kontiki_auth::authentication::user::{AUTHENTICATED, MASTERS};
 use kontiki_auth::authentication::webhook::TokenWebhook;
@@ -73,6 +74,10 @@ pub struct ControlConfig {
     pub member: Option<Arc<dyn LocalMember>>,
     /// For the resources that it names, replaces the encryption keys in `pki`.
     pub encryption: Option<crate::storage::encryption::Configuration>,
+    /// Of ServiceAccount tokens.
+    pub issuer: Issuer,
+    /// Whether the serving certificates of stock kubelets are verified. Those of agents always are.
+    pub verifies_kubelets: bool,
     /// OpenID Connect providers whose tokens are accepted.
     pub providers: Vec<Provider>,
     /// Where requests need no credentials; `None` leaves that to authorization.
@@ -115,6 +120,8 @@ impl ControlConfig {
             admits_servers: false,
             member: None,
             encryption: None,
+            issuer: Issuer::default(),
+            verifies_kubelets: true,
             providers: Vec::new(),
             anonymous: None,
             token_webhook: None,
@@ -242,6 +249,7 @@ impl Startup {
             self.join_config(&pki, &advertised),
             &config.providers,
             config.anonymous.clone(),
+            config.verifies_kubelets,
             token_webhook,
             authorizers,
             config.audit.clone(),
@@ -290,14 +298,15 @@ impl Startup {
         let chain = authorizers::connect(&self.config.authorizers).await;
         let chain = chain.map_err(StartError::Authorizer)?;
 
-        let settings = self.config.token_webhook.as_ref();
-        let tokens = OptionFuture::from(settings.map(TokenWebhookClient::open)).await;
+        let open = |settings| TokenWebhookClient::open(settings, self.config.issuer.clone());
+        let tokens = OptionFuture::from(self.config.token_webhook.as_ref().map(open)).await;
         Ok((chain, tokens.transpose().map_err(StartError::TokenWebhook)?))
     }
 
     async fn open_pki(&self) -> Result<Arc<ClusterPki>, PkiError> {
         let lifetime = self.config.certificate_lifetime;
         let pki = bootstrap::open_pki(&self.storage, &self.pki_folder(), lifetime).await?;
+        pki.signing_key().set_issuer(self.config.issuer.clone());
         Ok(Arc::new(pki))
     }
 
@@ -338,6 +347,7 @@ impl Startup {
             config.history_retention,
             tasks.clone(),
         );
+        api.admission().set_issuer(config.issuer.clone());
         if config.controllers.disabled.contains(Part::Metrics) {
             api.caches().hide_metrics();
         }
@@ -421,7 +431,7 @@ impl Startup {
     }
 
     /// Starts creating the objects that every cluster has, and registers this server's `address`.
-    fn bootstrap(&self, api: Api, pki: &ClusterPki, address: SocketAddr) -> Registration {
+    fn bootstrap(&self, api: Api, pki: &Arc<ClusterPki>, address: SocketAddr) -> Registration {
         let Self { config, tasks, .. } = self;
         let disabled = &config.controllers.disabled;
 
@@ -446,7 +456,7 @@ impl Startup {
         };
         let objects = bootstrap::maintain_cluster_objects(
             registration.clone(),
-            pki.ca_pem().to_owned(),
+            pki.clone(),
             disabled.clone(),
             self.shutdown(),
         );
@@ -553,6 +563,12 @@ impl Running {
     /// read.
     pub fn undecryptable(&self) -> Vec<String> {
         self.registration.api.undecryptable()
+    }
+
+    /// The stored objects that are damaged, and that lists leave out: one line for each such
+    /// resource that has been read.
+    pub fn malformed(&self) -> Vec<String> {
+        self.registration.api.malformed()
     }
 
     /// Lets `source` add to each page of `/metrics`. It must not block.

@@ -39,7 +39,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 
 use self::ca::{CertificateAuthority, Subject};
-pub use self::ca::{expiry, is_valid_at, names_address, renewal_time, request};
+pub use self::ca::{check_authority, expiry, is_valid_at, names_address, renewal_time, request};
 pub use self::cluster_keys::{ClusterKeys, StoreTransport};
 pub use self::current::CurrentTls;
 pub use self::keys::{ServerKeys, adopt_keys, private_folder};
@@ -123,6 +123,8 @@ impl std::fmt::Debug for Identity {
 /// The keys that all servers of a cluster share.
 pub struct ClusterPki {
     ca: Arc<CertificateAuthority>,
+    /// No rotation replaces it.
+    front_proxy: Option<Arc<CertificateAuthority>>,
     signing_key: Arc<SigningKey>,
     /// The certificates of the trusted CAs. They are leaked, a kilobyte per rotation, so that
     /// callers can borrow them.
@@ -192,10 +194,13 @@ impl ClusterPki {
             &keys.ca_chain,
             lifetime,
         )?);
+        let front_proxy = keys.front_proxy.as_ref();
+        let front_proxy = front_proxy.map(|keys| CertificateAuthority::new(keys, "", lifetime));
         let trusted = watch::Sender::new(&*keys.ca_cert.clone().leak());
 
         Ok(Self {
             ca,
+            front_proxy: front_proxy.transpose()?.map(Arc::new),
             signing_key,
             trusted,
             loaded: Mutex::new(keys),
@@ -394,6 +399,29 @@ impl ClusterPki {
         Ok(tls)
     }
 
+    /// Client TLS for aggregated API servers, which trust the headers of [`Self::proxy_identity`].
+    pub fn proxy_client_tls(&self) -> Result<ClientConfig, PkiError> {
+        let mut tls = self.agent_client_tls()?;
+        if let Some(ca) = self.front_proxy.clone() {
+            tls.client_auth_cert_resolver = RenewingCertificate::new(move || {
+                ca.issue(&Subject {
+                    name: FRONT_PROXY_CLIENT_NAME,
+                    usages: &[ExtendedKeyUsagePurpose::ClientAuth],
+                    ..Subject::default()
+                })
+            })?;
+        }
+        Ok(tls)
+    }
+
+    /// The CAs, in PEM, and the common name of the certificate in [`Self::proxy_client_tls`].
+    pub fn proxy_identity(&self) -> (String, &'static str) {
+        match &self.loaded.lock().front_proxy {
+            Some(ca) => (ca.cert.clone(), FRONT_PROXY_CLIENT_NAME),
+            None => (self.ca_pem().to_owned(), AGENT_CLIENT_NAME),
+        }
+    }
+
     /// Requests a client certificate, but does not require one. ALPN h2, http/1.1.
     fn server_tls(&self, serving: Arc<RenewingCertificate>) -> Result<ServerConfig, PkiError> {
         Ok(api_server(self.client_verifier()?, serving))
@@ -419,6 +447,9 @@ fn api_server(
 
 /// Common name of the API servers' client certificate for node agents.
 pub const AGENT_CLIENT_NAME: &str = "kube-apiserver-kubelet-client";
+
+/// Common name of their certificate from a front-proxy CA. It is the one that kubeadm allows.
+pub const FRONT_PROXY_CLIENT_NAME: &str = "front-proxy-client";
 
 /// The DNS name in a node agent's certificate. It has a separate domain, because the cluster CA
 /// also signs API servers: an agent chooses its node name, and must not obtain a certificate for an

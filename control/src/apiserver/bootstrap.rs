@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt};
 use kontiki_auth::authentication::user::{APISERVER, MASTERS};
 use kontiki_auth::authorization::defaults;
-use kontiki_auth::pki::{AGENT_CLIENT_NAME, ClusterPki, PkiError};
+use kontiki_auth::pki::{ClusterPki, PkiError};
 use kontiki_informers::volumes::LOCAL_PROVISIONER;
 use kontiki_kinds::catalog::apiregistration::api_service;
 use kontiki_kinds::catalog::networking::ingress_class;
@@ -80,15 +80,13 @@ fn dns_service_ip(ranges: &Ranges) -> IpAddr {
 /// Creates missing objects, then keeps the servers' addresses up to date until `shutdown`.
 pub(crate) async fn maintain_cluster_objects(
     own: Registration,
-    authority: String,
+    pki: Arc<ClusterPki>,
     disabled: Disabled,
     shutdown: CancellationToken,
 ) {
     let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
     let work = async {
-        while let Err(error) =
-            create_objects(&own.api, own.address.port(), &authority, &disabled).await
-        {
+        while let Err(error) = create_objects(&own.api, own.address.port(), &pki, &disabled).await {
             tracing::debug!(%error, "cannot create the built-in objects yet, retrying");
             tokio::time::sleep(backoff.next_delay()).await;
         }
@@ -105,7 +103,7 @@ fn system() -> User {
 async fn create_objects(
     api: &Api,
     port: u16,
-    authority: &str,
+    pki: &ClusterPki,
     disabled: &Disabled,
 ) -> Result<(), ApiError> {
     for name in NAMESPACES {
@@ -129,12 +127,13 @@ async fn create_objects(
     }
 
     // Aggregated API servers read here how to authenticate the requests that we forward.
+    let (proxy_authority, proxy_name) = pki.proxy_identity();
     let authentication = json!({
         "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
         "data": {
-            "client-ca-file": authority,
-            "requestheader-client-ca-file": authority,
-            "requestheader-allowed-names": json!([AGENT_CLIENT_NAME]).to_string(),
+            "client-ca-file": pki.ca_pem(),
+            "requestheader-client-ca-file": proxy_authority,
+            "requestheader-allowed-names": json!([proxy_name]).to_string(),
             "requestheader-username-headers": "[\"X-Remote-User\"]",
             "requestheader-group-headers": "[\"X-Remote-Group\"]",
             "requestheader-extra-headers-prefix": "[\"X-Remote-Extra-\"]",

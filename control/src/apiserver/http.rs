@@ -117,6 +117,8 @@ pub(crate) struct Access {
     token_webhook: Option<TokenWebhookClient>,
     /// For connections to node agents.
     agent_tls: CurrentTls<rustls::ClientConfig>,
+    proxy_tls: CurrentTls<rustls::ClientConfig>,
+    verifies_kubelets: bool,
     join: JoinConfig,
     authorizers: Chain,
     audit: Option<AuditLog>,
@@ -129,12 +131,14 @@ impl Access {
         join: JoinConfig,
         providers: &[Provider],
         anonymous: Option<Anonymous>,
+        verifies_kubelets: bool,
         token_webhook: Option<TokenWebhookClient>,
         authorizers: Chain,
         audit: Option<AuditLog>,
     ) -> Result<Self, PkiError> {
         let pki = &join.pki;
         let agent_tls = CurrentTls::new(pki.clone(), ClusterPki::agent_client_tls)?;
+        let proxy_tls = CurrentTls::new(pki.clone(), ClusterPki::proxy_client_tls)?;
         let providers = providers.iter().cloned().map(KnownProvider::new).collect();
         Ok(Self {
             authenticator: pki.authenticator(),
@@ -143,6 +147,8 @@ impl Access {
             anonymous,
             token_webhook,
             agent_tls,
+            proxy_tls,
+            verifies_kubelets,
             join,
             authorizers,
             audit,
@@ -250,6 +256,8 @@ impl HttpServer {
             anonymous,
             token_webhook,
             agent_tls,
+            proxy_tls,
+            verifies_kubelets,
             join,
             authorizers,
             audit,
@@ -259,6 +267,8 @@ impl HttpServer {
         let backends = Arc::new(Backends {
             api: api.clone(),
             agent_tls,
+            proxy_tls,
+            verifies_kubelets,
             pool: Default::default(),
         });
         // Weak, because the backends hold the API in turn.

@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use kontiki_auth::authentication::token::Issuer;
 use kontiki_auth::authentication::webhook;
 use kontiki_auth::authentication::webhook::{Accepted, TokenWebhook};
 use kontiki_informers::json_request::RequestError;
@@ -21,6 +22,7 @@ use crate::limits;
 
 pub(crate) struct TokenWebhookClient {
     settings: TokenWebhook,
+    issuer: Issuer,
     webhook: ReviewWebhook,
     calls: Semaphore,
     /// By the hash of the review, so that no token is kept. Requests with the same token share one
@@ -36,16 +38,18 @@ struct Cached {
 impl TokenWebhookClient {
     /// # Errors
     /// Why the kubeconfig is unusable.
-    pub(crate) async fn open(settings: &TokenWebhook) -> Result<Self, String> {
+    pub(crate) async fn open(settings: &TokenWebhook, issuer: Issuer) -> Result<Self, String> {
         Ok(Self::new(
             settings.clone(),
+            issuer,
             ReviewWebhook::open(&settings.kubeconfig).await?,
         ))
     }
 
-    fn new(settings: TokenWebhook, webhook: ReviewWebhook) -> Self {
+    fn new(settings: TokenWebhook, issuer: Issuer, webhook: ReviewWebhook) -> Self {
         Self {
             settings,
+            issuer,
             webhook,
             calls: Semaphore::new(limits::TOKEN_REVIEWS_AT_ONCE_MAX),
             cache: Mutex::default(),
@@ -79,8 +83,8 @@ impl TokenWebhookClient {
                 .webhook
                 .post(&review, limits::TOKEN_REVIEW_TIMEOUT)
                 .await?;
-            let verdict =
-                webhook::verdict(answer, audiences).map_err(|why| RequestError::new(&why))?;
+            let verdict = webhook::verdict_at(&self.issuer, answer, audiences)
+                .map_err(|why| RequestError::new(&why))?;
             Ok(Cached {
                 verdict,
                 at: Instant::now(),
@@ -162,9 +166,10 @@ mod tests {
             client,
             path: PathAndQuery::from_static("/"),
         };
-        (TokenWebhookClient::new(settings, webhook), move || {
-            calls.load(Ordering::Relaxed)
-        })
+        (
+            TokenWebhookClient::new(settings, Issuer::default(), webhook),
+            move || calls.load(Ordering::Relaxed),
+        )
     }
 
     async fn accepts(webhook: &TokenWebhookClient) -> Result<bool, RequestError> {

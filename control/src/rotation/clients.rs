@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::Timestamp;
+use kontiki_auth::authentication::token::legacy;
 use kontiki_auth::authentication::user::APISERVER;
 use kontiki_auth::join_token;
 use kontiki_auth::pki::ClusterPki;
@@ -29,9 +30,8 @@ pub(super) async fn publish_authority(api: &Api, pki: &ClusterPki) -> Result<(),
     let key = ObjectKey::core("configmaps", Some("kube-system"), name);
     let edit = |old: &Value, _: &Context| {
         let mut new = old.clone();
-        for field in ["client-ca-file", "requestheader-client-ca-file"] {
-            new["data"][field] = pki.ca_pem().into();
-        }
+        new["data"]["client-ca-file"] = pki.ca_pem().into();
+        new["data"]["requestheader-client-ca-file"] = pki.proxy_identity().0.into();
         Ok(new)
     };
     unless_gone(api.modify(key, Target::Main, &options(), edit).await)
@@ -86,13 +86,13 @@ pub(super) async fn move_to_token_key(
     record: &Record,
 ) -> Result<Option<String>, RotationError> {
     let signing_key = pki.signing_key();
-    let reissued = |secret: &Value| {
-        let token = String::from_utf8(bytes::decode(text(secret, "/data/token")).ok()?).ok()?;
-        signing_key.reissue(&token)
-    };
+    let token_in =
+        |secret: &Value| String::from_utf8(bytes::decode(text(secret, "/data/token")).ok()?).ok();
+    let reissued = |secret: &Value| signing_key.reissue(&token_in(secret)?);
     let edit = |old: &Value, _: &Context| {
         let mut new = old.clone();
-        if let Some(token) = reissued(old) {
+        if let Some((former, token)) = token_in(old).zip(reissued(old)) {
+            legacy::keep_valid(&mut new, &former);
             new["data"]["token"] = bytes::encode(token.as_bytes()).into();
         }
         Ok(new)

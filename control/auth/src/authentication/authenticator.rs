@@ -9,12 +9,12 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::catalog::User;
 use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{self, core_v1};
+use kontiki_schema::typed::core_v1;
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 
 use super::certificate::Certificate;
-use super::token::{self, Claims, RequiredObject, SigningKey};
+use super::token::{Claims, Issuer, RequiredObject, SigningKey, legacy};
 use super::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, service_account};
 use crate::limits;
 
@@ -74,7 +74,9 @@ impl Credentials {
                 );
             }
         };
-        add("credential-id", &format!("JTI={}", claims.id));
+        if !claims.id.is_empty() {
+            add("credential-id", &format!("JTI={}", claims.id));
+        }
         add("node-uid", &claims.node_uid);
 
         for required in claims.objects() {
@@ -92,7 +94,7 @@ impl Credentials {
             };
             let found = find(resource, namespace, name)?;
             let object: &Value = found.borrow();
-            if typed::metadata(object).uid() != uid || is_deleted(object, now_s, skew_s) {
+            if !legacy::identifies(uid, object) || is_deleted(object, now_s, skew_s) {
                 return None;
             }
 
@@ -117,6 +119,10 @@ impl Authenticator {
         Self { signing_key }
     }
 
+    pub fn issuer(&self) -> &Issuer {
+        self.signing_key.issuer()
+    }
+
     /// Uses the client certificate, which TLS has verified against the cluster CA, or else the
     /// bearer token, or else returns `system:anonymous`. 401 for an invalid or expired token.
     /// `now_s` is Unix time.
@@ -136,7 +142,7 @@ impl Authenticator {
                     .flat_map(|claims| &claims.audiences);
                 // A token made for another service must not work here: that service could replay
                 // it.
-                if audiences.any(|audience| audience == token::ISSUER) {
+                if audiences.any(|audience| self.issuer().audiences().contains(audience)) {
                     Ok(credentials)
                 } else {
                     Err(ApiError::unauthorized())

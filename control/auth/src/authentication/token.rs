@@ -1,52 +1,78 @@
-//! ServiceAccount tokens: JWTs signed with ES256, carrying the claims of Kubernetes' bound tokens.
+//! ServiceAccount tokens: JWTs that carry the claims of Kubernetes' bound tokens.
 //!
-//! Uses AWS-LC directly, because a general JWT library accepts algorithms that would have to be
-//! disabled again.
+//! The keys of a new cluster sign with ES256. An imported one keeps those of kube-apiserver, and
+//! its [`legacy`] tokens.
+
+mod key_pair;
+pub mod legacy;
 
 use std::fmt;
+use std::sync::{LazyLock, OnceLock};
 
-use aws_lc_rs::rand::SystemRandom;
-use aws_lc_rs::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _,
-    UnparsedPublicKey,
-};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kontiki_encodings::jwt;
 use kontiki_schema::status::ApiError;
 use parking_lot::RwLock;
-use rustls_pki_types::PrivatePkcs8KeyDer;
-use rustls_pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
-use super::verified::Verified;
+use self::key_pair::Pair;
 use crate::limits;
 
-/// Issuer of all tokens, and the API server's own audience.
+/// The default issuer of tokens, and the API server's default audience.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
-/// The discovery document through which other programs find the keys that verify tokens.
-pub fn openid_configuration() -> Value {
-    json!({
-        "issuer": ISSUER,
-        "jwks_uri": format!("{ISSUER}/openid/v1/jwks"),
-        "response_types_supported": ["id_token"],
-        "subject_types_supported": ["public"],
-        "id_token_signing_alg_values_supported": ["ES256"],
-    })
+/// kube-apiserver's `--service-account-issuer` and `--api-audiences`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Issuer {
+    /// Never empty. New tokens name the first.
+    urls: Vec<String>,
+    /// Never empty.
+    audiences: Vec<String>,
 }
 
-/// DER prefix of an uncompressed P-256 point in a SubjectPublicKeyInfo.
-const SPKI_PREFIX: [u8; 26] = [
-    0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a,
-    0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
-];
+impl Issuer {
+    /// As upstream, the audiences default to the URLs.
+    pub fn new(mut urls: Vec<String>, mut audiences: Vec<String>) -> Self {
+        if urls.is_empty() {
+            urls.push(ISSUER.to_owned());
+        }
+        if audiences.is_empty() {
+            audiences.clone_from(&urls);
+        }
+        Self { urls, audiences }
+    }
 
-/// The key is not an ECDSA P-256 key in PKCS #8.
+    /// Those of the API server: a token needs one of them there.
+    pub fn audiences(&self) -> &[String] {
+        &self.audiences
+    }
+
+    fn openid_configuration(&self, algorithms: &[&str]) -> Value {
+        let url = &self.urls[0];
+        json!({
+            "issuer": url,
+            "jwks_uri": format!("{}/openid/v1/jwks", url.trim_end_matches('/')),
+            "response_types_supported": ["id_token"],
+            "subject_types_supported": ["public"],
+            "id_token_signing_alg_values_supported": algorithms,
+        })
+    }
+}
+
+impl Default for Issuer {
+    fn default() -> Self {
+        Self::new(Vec::new(), Vec::new())
+    }
+}
+
+/// [`SigningKey::openid_configuration`] of a new cluster.
+pub fn openid_configuration() -> Value {
+    Issuer::default().openid_configuration(&["ES256"])
+}
+
+/// The text has no private key, or one of an unsupported kind.
 #[derive(Debug, thiserror::Error)]
-#[error("the ServiceAccount signing key is not a P-256 key in PKCS #8 PEM")]
+#[error("the ServiceAccount signing key is not a private RSA or ECDSA key in PEM")]
 pub struct KeyError;
 
 /// The key pair that signs and verifies ServiceAccount tokens. Around a rotation, further ones only
@@ -54,13 +80,7 @@ pub struct KeyError;
 pub struct SigningKey {
     /// Never empty.
     pairs: RwLock<Vec<Pair>>,
-    random: SystemRandom,
-}
-
-struct Pair {
-    key: EcdsaKeyPair,
-    id: String,
-    verified: Verified,
+    issuer: OnceLock<Issuer>,
 }
 
 impl fmt::Debug for SigningKey {
@@ -97,10 +117,13 @@ impl TokenRequest {
     /// Whether it is the token that every pod gets. Some programs read that only once, so it stays
     /// valid after the agent has replaced it. Only this server notices that a pod has ended, so a
     /// token for any other audience is never extended.
-    fn is_extended(&self) -> bool {
+    fn is_extended(&self, issuer: &Issuer) -> bool {
         self.expiration_s == limits::POD_TOKEN_EXPIRATION_S
             && self.bound.as_ref().is_some_and(|bound| bound.kind == "pod")
-            && self.audiences.iter().all(|audience| audience == ISSUER)
+            && self
+                .audiences
+                .iter()
+                .all(|audience| issuer.audiences.contains(audience))
     }
 }
 
@@ -177,6 +200,8 @@ struct Payload {
     exp: u64,
     iat: u64,
     iss: String,
+    /// Absent before Kubernetes 1.30.
+    #[serde(default)]
     jti: String,
     #[serde(rename = "kubernetes.io")]
     kubernetes: Value,
@@ -184,52 +209,36 @@ struct Payload {
     sub: String,
 }
 
-impl Pair {
-    fn all_in(pem: &str) -> Result<Vec<Self>, KeyError> {
-        let keys = PrivatePkcs8KeyDer::pem_slice_iter(pem.as_bytes());
-        let pairs: Option<Vec<Self>> = keys
-            .map(|der| Self::new(der.ok()?.secret_pkcs8_der()))
-            .collect();
-        pairs.filter(|pairs| !pairs.is_empty()).ok_or(KeyError)
-    }
-
-    fn new(der: &[u8]) -> Option<Self> {
-        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der).ok()?;
-        let mut spki = Sha256::new_with_prefix(SPKI_PREFIX);
-        spki.update(key.public_key().as_ref());
-        Some(Self {
-            key,
-            id: URL_SAFE_NO_PAD.encode(spki.finalize()),
-            verified: Verified::default(),
-        })
-    }
-
-    fn web_key(&self) -> Value {
-        // 0x04, followed by two 32-byte coordinates.
-        let [x, y] = [1, 33].map(|start| {
-            URL_SAFE_NO_PAD.encode(&self.key.public_key().as_ref()[start..start + 32])
-        });
-        json!({"use": "sig", "kty": "EC", "kid": self.id, "crv": "P-256", "alg": "ES256", "x": x, "y": y})
-    }
-
-    fn verified_payload(&self, token: &str) -> Option<Payload> {
-        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.key.public_key().as_ref());
-        jwt::verify(token, |proof| {
-            proof.algorithm == "ES256"
-                && self
-                    .verified
-                    .is_genuine(token, || key.verify(proof.message, proof.signature).is_ok())
-        })
-    }
-}
-
 impl SigningKey {
-    /// Reads PKCS #8 PEM. The first key signs.
+    /// Reads PEM. The first key signs.
     pub fn from_pem(pem: &str) -> Result<Self, KeyError> {
         Ok(Self {
             pairs: RwLock::new(Pair::all_in(pem)?),
-            random: SystemRandom::new(),
+            issuer: OnceLock::new(),
         })
+    }
+
+    /// Replaces the default, before the first token is minted or verified. Later calls do nothing.
+    pub fn set_issuer(&self, issuer: Issuer) {
+        self.issuer.get_or_init(|| issuer);
+    }
+
+    pub fn issuer(&self) -> &Issuer {
+        static DEFAULT: LazyLock<Issuer> = LazyLock::new(Issuer::default);
+        self.issuer.get().unwrap_or(&DEFAULT)
+    }
+
+    /// The discovery document through which other programs find the keys that verify tokens.
+    pub fn openid_configuration(&self) -> Value {
+        let mut algorithms: Vec<&str> = self.pairs.read().iter().map(Pair::algorithm).collect();
+        algorithms.sort_unstable();
+        algorithms.dedup();
+        self.issuer().openid_configuration(&algorithms)
+    }
+
+    /// The public keys, as kube-apiserver's `--service-account-key-file` has them.
+    pub fn public_pem(&self) -> String {
+        self.pairs.read().iter().map(Pair::public_pem).collect()
     }
 
     pub fn replace(&self, pem: &str) -> Result<(), KeyError> {
@@ -270,7 +279,8 @@ impl SigningKey {
         }
 
         let expires_s = now_s.saturating_add((*expiration_s).min(limits::TOKEN_EXPIRATION_S_MAX));
-        let valid_until_s = if request.is_extended() {
+        let issuer = self.issuer();
+        let valid_until_s = if request.is_extended(issuer) {
             kubernetes["warnafter"] = expires_s.into();
             now_s.saturating_add(limits::POD_TOKEN_EXTENDED_S)
         } else {
@@ -279,13 +289,13 @@ impl SigningKey {
 
         let payload = Payload {
             aud: if audiences.is_empty() {
-                vec![ISSUER.to_owned()]
+                issuer.audiences.clone()
             } else {
                 audiences.clone()
             },
             exp: valid_until_s,
             iat: now_s,
-            iss: ISSUER.to_owned(),
+            iss: issuer.urls[0].clone(),
             jti: id.to_owned(),
             kubernetes,
             nbf: now_s,
@@ -298,12 +308,8 @@ impl SigningKey {
         Ok((token, expires_s))
     }
 
-    fn sign(&self, payload: &Payload) -> Option<String> {
-        let Pair { key, id, .. } = &self.pairs.read()[0];
-        let header = json!({"alg": "ES256", "kid": id, "typ": "JWT"});
-        jwt::sign(&header, payload, |message| {
-            key.sign(&self.random, message).ok()
-        })
+    fn sign(&self, payload: &impl Serialize) -> Option<String> {
+        self.pairs.read()[0].sign(payload)
     }
 
     /// The same claims under the signing key, for a token of a key that only verifies. `None` for
@@ -320,9 +326,15 @@ impl SigningKey {
         let payload = self
             .verified_payload(token)
             .ok_or_else(ApiError::unauthorized)?;
+        if legacy::is_legacy(&payload) {
+            let claims = legacy::claims(&payload, token, self.issuer());
+            return claims.ok_or_else(ApiError::unauthorized);
+        }
+
+        let payload = Payload::deserialize(payload).map_err(|_| ApiError::unauthorized())?;
         // The server that minted the token may have a clock that is ahead of ours.
         let is_current = payload.nbf <= now_s + limits::TOKEN_CLOCK_SKEW_S && now_s < payload.exp;
-        if payload.iss != ISSUER || !is_current {
+        if !self.issuer().urls.contains(&payload.iss) || !is_current {
             return Err(ApiError::unauthorized());
         }
 
@@ -356,7 +368,7 @@ impl SigningKey {
         }
     }
 
-    fn verified_payload(&self, token: &str) -> Option<Payload> {
+    fn verified_payload(&self, token: &str) -> Option<Value> {
         self.pairs
             .read()
             .iter()
@@ -366,6 +378,9 @@ impl SigningKey {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
     use super::*;
 
     fn key() -> SigningKey {
@@ -417,6 +432,23 @@ mod tests {
             401,
             "not yet valid"
         );
+    }
+
+    #[test]
+    fn a_token_names_the_first_issuer_and_any_of_them_is_accepted() {
+        let pem = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let with = |urls: &[&str]| {
+            let key = SigningKey::from_pem(&pem).unwrap();
+            let urls = urls.iter().map(|url| (*url).to_owned()).collect();
+            key.set_issuer(Issuer::new(urls, Vec::new()));
+            key
+        };
+        let (token, _) = with(&["old", "other"]).mint(&request(), 0, "id").unwrap();
+
+        let claims = with(&["new", "old"]).verify(&token, 1).unwrap();
+        assert_eq!(claims.audiences, ["old", "other"]);
+        assert!(with(&["other"]).verify(&token, 1).is_err());
+        assert!(with(&[]).verify(&token, 1).is_err());
     }
 
     #[test]

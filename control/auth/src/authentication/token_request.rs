@@ -10,7 +10,7 @@ use kontiki_schema::typed::core_v1;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::token::{BoundObject, ISSUER, SigningKey, TokenRequest};
+use super::token::{BoundObject, Issuer, SigningKey, TokenRequest};
 use crate::limits;
 
 /// The ServiceAccount for which a token is requested.
@@ -34,11 +34,21 @@ pub fn set_defaults(request: &mut Value) {
     }
 }
 
-/// The request as validating policies and webhooks see it: with the audience that it will get.
+/// [`with_audiences_of`] the default issuer.
 pub fn with_audience(request: &Value) -> Value {
+    with_audiences_of(&Issuer::default(), request)
+}
+
+/// The request as validating policies and webhooks see it: with the audiences that it will get.
+pub fn with_audiences_of(issuer: &Issuer, request: &Value) -> Value {
     let mut request = request.clone();
     if items(&request, "/spec/audiences").is_empty() {
-        set(&mut request, "/spec", "audiences", json!([ISSUER]));
+        set(
+            &mut request,
+            "/spec",
+            "audiences",
+            json!(issuer.audiences()),
+        );
     }
     request
 }
@@ -85,7 +95,7 @@ pub fn respond(
 
     let bound = bound_object(&spec["boundObjectRef"], bound_uid)?;
     let audiences = typed.audiences.filter(|list| !list.is_empty());
-    let audiences = audiences.unwrap_or_else(|| vec![ISSUER.to_owned()]);
+    let audiences = audiences.unwrap_or_else(|| key.issuer().audiences().to_vec());
 
     let request = TokenRequest {
         namespace: subject.namespace.to_owned(),
@@ -211,6 +221,7 @@ mod tests {
     use kontiki_encodings::jwt;
 
     use super::*;
+    use crate::authentication::token::ISSUER;
     use crate::authentication::token::staleness;
 
     const ROBOT: Subject<'static> = Subject {

@@ -5,10 +5,20 @@ use kontiki_kinds::catalog::json_fields::items;
 use serde_json::{Value, json};
 
 use super::Credentials;
-use super::token::ISSUER;
+use super::token::{ISSUER, Issuer};
+
+/// [`status_at`] the default issuer.
+pub fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Value {
+    status_at(&Issuer::default(), spec, credentials, user)
+}
 
 /// The status of a TokenReview. `user` is `None` if the token is no longer valid.
-pub fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Value {
+pub fn status_at(
+    issuer: &Issuer,
+    spec: &Value,
+    credentials: &Credentials,
+    user: Option<User>,
+) -> Value {
     let error = |why: &str| json!({"user": {}, "error": why});
     let Some(user) = user else {
         return error("the token's service account or bound object has been deleted");
@@ -16,11 +26,8 @@ pub fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Va
 
     // Tokens of other providers are for the API server.
     let claims = credentials.token.as_ref();
-    let own = claims.map_or_else(
-        || vec![ISSUER.to_owned()],
-        |claims| claims.audiences.clone(),
-    );
-    let audiences: Vec<&str> = audiences(spec)
+    let own = claims.map_or(issuer.audiences(), |claims| &claims.audiences);
+    let audiences: Vec<&str> = audiences_at(issuer, spec)
         .into_iter()
         .filter(|a| own.iter().any(|own| own == a))
         .collect();
@@ -31,17 +38,19 @@ pub fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Va
     json!({"authenticated": true, "user": user.info(), "audiences": audiences})
 }
 
-/// The audiences that a TokenReview asks about; by default the API server's.
+/// [`audiences_at`] the default issuer.
 pub fn audiences(spec: &Value) -> Vec<&str> {
-    let requested: Vec<&str> = items(spec, "/audiences")
-        .iter()
-        .filter_map(Value::as_str)
-        .collect();
-    if requested.is_empty() {
-        vec![ISSUER]
-    } else {
-        requested
-    }
+    requested(spec).unwrap_or_else(|| vec![ISSUER])
+}
+
+/// The audiences that a TokenReview asks about; by default the API server's.
+pub fn audiences_at<'a>(issuer: &'a Issuer, spec: &'a Value) -> Vec<&'a str> {
+    requested(spec).unwrap_or_else(|| issuer.audiences().iter().map(String::as_str).collect())
+}
+
+fn requested(spec: &Value) -> Option<Vec<&str>> {
+    let audiences = items(spec, "/audiences").iter().filter_map(Value::as_str);
+    Some(audiences.collect::<Vec<_>>()).filter(|audiences| !audiences.is_empty())
 }
 
 #[cfg(test)]

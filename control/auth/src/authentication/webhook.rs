@@ -9,7 +9,7 @@ use kontiki_kinds::catalog::User;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::token::ISSUER;
+use super::token::Issuer;
 use super::user::{self, ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
 
 /// What kube-apiserver's `--authentication-token-webhook-*` flags set.
@@ -64,7 +64,11 @@ impl TokenWebhook {
 ///
 /// # Errors
 /// If the answer is malformed, or says that the token could not be checked.
-pub fn verdict(answer: Value, requested: &[&str]) -> Result<Option<Accepted>, String> {
+pub fn verdict_at(
+    issuer: &Issuer,
+    answer: Value,
+    requested: &[&str],
+) -> Result<Option<Accepted>, String> {
     let answer = Answer::deserialize(answer)
         .map_err(|error| format!("the answer is no TokenReview: {error}"))?;
     let Status {
@@ -82,7 +86,7 @@ pub fn verdict(answer: Value, requested: &[&str]) -> Result<Option<Accepted>, St
     // A webhook that knows nothing of audiences vouches for the API server's only.
     let valid = audiences
         .filter(|valid| !valid.is_empty())
-        .unwrap_or_else(|| vec![ISSUER.to_owned()]);
+        .unwrap_or_else(|| issuer.audiences().to_vec());
     let requested = requested.iter().map(|audience| (*audience).to_owned());
     let audiences: Vec<String> = requested
         .filter(|audience| valid.contains(audience))
@@ -119,9 +123,18 @@ pub fn verdict(answer: Value, requested: &[&str]) -> Result<Option<Accepted>, St
     Ok(Some(Accepted { user, audiences }))
 }
 
+/// [`verdict_at`] the default issuer.
+///
+/// # Errors
+/// Likewise.
+pub fn verdict(answer: Value, requested: &[&str]) -> Result<Option<Accepted>, String> {
+    verdict_at(&Issuer::default(), answer, requested)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::authentication::token::ISSUER;
 
     #[test]
     fn a_token_is_valid_only_for_the_audiences_that_the_webhook_confirms() {

@@ -27,7 +27,7 @@ use crate::limits::{CA_LIFETIME, CERTIFICATE_BACKDATING_MAX};
 const PLAUSIBLE_SINCE: Duration = Duration::from_secs(1_767_225_600);
 
 /// The CA certificate and its key, both PEM.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CaKeyPair {
     pub(super) cert: String,
     pub(super) key: String,
@@ -205,6 +205,19 @@ fn leaf_params(subject: &Subject<'_>, lifetime: Duration) -> CertificateParams {
     params.extended_key_usages = subject.usages.to_vec();
     params.use_authority_key_identifier_extension = true;
     params
+}
+
+/// Checks that a CA's key belongs to one of its certificates, and can sign. Both are PEM.
+///
+/// # Errors
+/// When it does not.
+pub fn check_authority(cert: &str, key: &str) -> Result<(), PkiError> {
+    let keys = CaKeyPair {
+        cert: cert.to_owned(),
+        key: key.to_owned(),
+    };
+    let authority = CertificateAuthority::new(&keys, "", CERTIFICATE_BACKDATING_MAX)?;
+    authority.issue(&Subject::default()).map(drop)
 }
 
 /// Generates a key and its signing request, both PEM. The signer chooses the subject.

@@ -26,6 +26,8 @@ const CA_CERT: &str = "ca.crt";
 const CA_CHAIN: &str = "ca-chain.crt";
 const CA_KEY: &str = "ca.key";
 const SERVICE_ACCOUNT_KEY: &str = "sa.key";
+const FRONT_PROXY_CERT: &str = "front-proxy-ca.crt";
+const FRONT_PROXY_KEY: &str = "front-proxy-ca.key";
 const PREFIX: &str = "/kontiki/pki/";
 
 /// A transport for a [`KvClient`].
@@ -57,6 +59,9 @@ pub struct ClusterKeys {
     /// rotation.
     #[serde(default)]
     pub(super) ca_chain: String,
+    /// The CA that the aggregated API servers of an imported cluster trust.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) front_proxy: Option<CaKeyPair>,
 }
 
 impl ClusterKeys {
@@ -66,7 +71,11 @@ impl ClusterKeys {
             ca_key,
             service_account_key,
             ca_chain,
+            front_proxy,
         } = self;
+        let front_proxy = front_proxy
+            .iter()
+            .flat_map(|ca| [(FRONT_PROXY_CERT, &ca.cert), (FRONT_PROXY_KEY, &ca.key)]);
         let all = [
             (CA_CERT, ca_cert),
             (CA_KEY, ca_key),
@@ -74,6 +83,7 @@ impl ClusterKeys {
         ];
         all.into_iter()
             .chain((!ca_chain.is_empty()).then_some((CA_CHAIN, ca_chain)))
+            .chain(front_proxy)
     }
 
     /// The keys and values in the store.
@@ -98,6 +108,7 @@ impl ClusterKeys {
             ca_key: key,
             service_account_key,
             ca_chain: String::new(),
+            front_proxy: None,
         })
     }
 
@@ -113,6 +124,7 @@ impl ClusterKeys {
             ca_key,
             service_account_key,
             ca_chain: read(CA_CHAIN)?.unwrap_or_default(),
+            front_proxy: pair(read(FRONT_PROXY_CERT)?, read(FRONT_PROXY_KEY)?),
         }))
     }
 
@@ -122,9 +134,11 @@ impl ClusterKeys {
             write_private(&folder.join(name), pem)?;
         }
 
-        if self.ca_chain.is_empty() {
-            // There is one only if the folder was another cluster's.
-            let _ = fs::remove_file(folder.join(CA_CHAIN));
+        // They exist only if the folder was another cluster's.
+        for name in [CA_CHAIN, FRONT_PROXY_CERT, FRONT_PROXY_KEY] {
+            if self.named().all(|(own, _)| own != name) {
+                let _ = fs::remove_file(folder.join(name));
+            }
         }
         Ok(())
     }
@@ -174,6 +188,11 @@ impl ClusterKeys {
             .map_err(|error| unusable(SERVICE_ACCOUNT_KEY, error.into()))?;
         CertificateAuthority::new(&self.authority(), &self.ca_chain, CERTIFICATE_LIFETIME)
             .map_err(|error| unusable(&format!("{CA_CERT} or {CA_KEY}"), error))?;
+        if let Some(front_proxy) = &self.front_proxy {
+            CertificateAuthority::new(front_proxy, "", CERTIFICATE_LIFETIME).map_err(|error| {
+                unusable(&format!("{FRONT_PROXY_CERT} or {FRONT_PROXY_KEY}"), error)
+            })?;
+        }
         Ok(())
     }
 
@@ -218,6 +237,10 @@ pub(super) fn read(folder: &Path, name: &str) -> Result<Option<String>, PkiError
     }
 }
 
+fn pair(cert: Option<String>, key: Option<String>) -> Option<CaKeyPair> {
+    cert.zip(key).map(|(cert, key)| CaKeyPair { cert, key })
+}
+
 fn reads() -> Vec<RequestOp> {
     let range = |name: &str| {
         request_op::Request::RequestRange(RangeRequest {
@@ -225,11 +248,18 @@ fn reads() -> Vec<RequestOp> {
             ..RangeRequest::default()
         })
     };
-    [CA_CERT, CA_KEY, SERVICE_ACCOUNT_KEY, CA_CHAIN]
-        .map(|name| RequestOp {
-            request: Some(range(name)),
-        })
-        .to_vec()
+    [
+        CA_CERT,
+        CA_KEY,
+        SERVICE_ACCOUNT_KEY,
+        CA_CHAIN,
+        FRONT_PROXY_CERT,
+        FRONT_PROXY_KEY,
+    ]
+    .map(|name| RequestOp {
+        request: Some(range(name)),
+    })
+    .to_vec()
 }
 
 fn path(name: &str) -> Bytes {
@@ -252,5 +282,6 @@ fn stored_keys(answer: TxnResponse) -> Result<ClusterKeys, PkiError> {
         ca_key: next(CA_KEY)?,
         service_account_key: next(SERVICE_ACCOUNT_KEY)?,
         ca_chain: next(CA_CHAIN).unwrap_or_default(),
+        front_proxy: pair(next(FRONT_PROXY_CERT).ok(), next(FRONT_PROXY_KEY).ok()),
     })
 }

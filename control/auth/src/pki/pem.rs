@@ -20,7 +20,7 @@ pub fn blocks(text: &str) -> Vec<String> {
         .collect()
 }
 
-pub(super) fn block(label: &str, der: &[u8]) -> String {
+pub(crate) fn block(label: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let lines: Vec<_> = text
         .as_bytes()

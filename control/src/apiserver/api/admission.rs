@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use kontiki_auth::admission::claim_access::ClaimAccess;
 use kontiki_auth::admission::{OPTIONAL_PLUGINS, PLUGINS};
+use kontiki_auth::authentication::token::Issuer;
 use kontiki_auth::authentication::{token_request, user};
 use kontiki_auth::authorization;
 use kontiki_auth::authorization::node::NoPods;
@@ -62,6 +63,7 @@ pub(crate) struct Admission {
     pub(super) default_roles: Arc<roles::Defaults>,
     /// Set once all caches that admission reads are filled.
     phases: OnceLock<Phases>,
+    issuer: OnceLock<Issuer>,
 }
 
 impl Admission {
@@ -79,7 +81,13 @@ impl Admission {
             roles: OnceLock::new(),
             default_roles: Arc::default(),
             phases: OnceLock::new(),
+            issuer: OnceLock::new(),
         }
+    }
+
+    /// Must precede the first request for a token.
+    pub(crate) fn set_issuer(&self, issuer: Issuer) {
+        self.issuer.get_or_init(|| issuer);
     }
 
     /// Lets admission complete an object: plugins first, then policies, then webhooks. Returns
@@ -164,8 +172,9 @@ impl Admission {
             check_path(key.kind, key.namespace, key.name, request)?;
         }
 
-        let completed =
-            (write.subresource == "token").then(|| token_request::with_audience(request));
+        let issuer = self.issuer.get_or_init(Issuer::default);
+        let completed = (write.subresource == "token")
+            .then(|| token_request::with_audiences_of(issuer, request));
         self.run_validating(
             &phases.validating,
             &options,

@@ -50,16 +50,7 @@ impl Api {
         kind: &Arc<Kind>,
         namespace: Option<&str>,
     ) -> Option<String> {
-        let mut keys = self.cache(kind).unreadable(namespace);
-        let count = keys.len();
-        keys.truncate(limits::UNREADABLE_NAMED_MAX);
-        let resource = &kind.resource;
-        let keys = keys.join(", ");
-        (count > 0).then(|| {
-            format!(
-                "{count} of the stored {resource} cannot be read; repair or delete by name: {keys}"
-            )
-        })
+        omissions(kind, self.cache(kind).unreadable(namespace))
     }
 
     /// One reason for each watch cache that has objects without a key.
@@ -69,6 +60,17 @@ impl Api {
             .iter()
             .filter_map(|cache| cache.check_decryptable(|_| true).err());
         failures.map(|failure| failure.to_string()).collect()
+    }
+
+    /// One line for each watch cache that leaves out objects for another reason.
+    pub(crate) fn malformed(&self) -> Vec<String> {
+        let caches = self.inner.caches.all();
+        let decryptable = caches
+            .iter()
+            .filter(|cache| cache.check_decryptable(|_| true).is_ok());
+        decryptable
+            .filter_map(|cache| omissions(cache.kind(), cache.unreadable(None)))
+            .collect()
     }
 
     /// Removes the unreadable objects of a namespace that is about to vanish. Its controller could
@@ -85,4 +87,15 @@ impl Api {
         }
         Ok(())
     }
+}
+
+fn omissions(kind: &Kind, mut keys: Vec<String>) -> Option<String> {
+    let count = keys.len();
+    keys.truncate(limits::UNREADABLE_NAMED_MAX);
+
+    let resource = &kind.resource;
+    let keys = keys.join(", ");
+    (count > 0).then(|| {
+        format!("{count} of the stored {resource} cannot be read; repair or delete by name: {keys}")
+    })
 }

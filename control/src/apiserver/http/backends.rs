@@ -14,7 +14,10 @@ use crate::apiserver::api::Api;
 
 pub(crate) struct Backends {
     pub api: Api,
-    /// The server's identity towards node agents and aggregated servers.
+    /// The server's identity towards node agents.
     pub agent_tls: CurrentTls<rustls::ClientConfig>,
+    /// Its identity towards aggregated servers.
+    pub proxy_tls: CurrentTls<rustls::ClientConfig>,
+    pub verifies_kubelets: bool,
     pub pool: pool::Pool,
 }

@@ -6,7 +6,6 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_ENCODING, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
 use http::{Response, StatusCode};
-use kontiki_auth::authentication::token;
 use kontiki_auth::authentication::token::SigningKey;
 use kontiki_kinds::catalog::Catalog;
 use kontiki_kinds::verbs::list::Query as _;
@@ -61,7 +60,7 @@ impl Documents {
             Route::Metrics => Ok(self.monitoring.metrics().await),
             Route::HealthMetrics => Ok(self.monitoring.health_metrics().await),
             Route::Status => Ok(self.monitoring.status()),
-            Route::OpenIdConfiguration => plain(token::openid_configuration()),
+            Route::OpenIdConfiguration => plain(self.signing_key.openid_configuration()),
             Route::OpenIdKeys => {
                 let keys = respond::encoded(&self.signing_key.key_set());
                 Ok(respond::bytes(

@@ -90,14 +90,21 @@ impl Backends {
 
         // The certificate is for the node's name, not its address.
         let name = agent_server_name(node_name);
-        let tls = kontiki_tls::connect(self.agent_tls.get(), &name, stream).await;
-        let tls = tls.map_err(|error| {
-            let is_kubelet = self
-                .api
-                .cached("nodes", "", node_name)
-                .is_some_and(|node| is_kubelet(&node));
-            format!("{error}{}", if is_kubelet { KUBELET_REMEDY } else { "" })
-        })?;
+        let is_kubelet = || {
+            let node = self.api.cached("nodes", "", node_name);
+            node.is_some_and(|node| is_kubelet(&node))
+        };
+
+        let mut config = self.agent_tls.get();
+        if !self.verifies_kubelets && is_kubelet() {
+            let mut unverified = kontiki_tls::unverified::client_config();
+            unverified.client_auth_cert_resolver = config.client_auth_cert_resolver.clone();
+            config = Arc::new(unverified);
+        }
+
+        let tls = kontiki_tls::connect(config, &name, stream).await;
+        let remedy = || if is_kubelet() { KUBELET_REMEDY } else { "" };
+        let tls = tls.map_err(|error| format!("{error}{}", remedy()))?;
 
         Ok(send_once(tls, request).await?)
     }

@@ -266,7 +266,7 @@ impl Backends {
             Ok(Connector::dialing(Arc::new(dial), own.into()))
         };
 
-        let identity = remote.trust.sends_certificate.then(|| self.agent_tls.get());
+        let identity = remote.trust.sends_certificate.then(|| self.proxy_tls.get());
         self.pool.clients(remote, identity, Instant::now(), connect)
     }
 

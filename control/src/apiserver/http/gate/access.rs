@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 use kontiki_auth::authentication::certificate::Certificate;
-use kontiki_auth::authentication::token::ISSUER;
 use kontiki_auth::authentication::{Credentials, bearer_token, user};
 use kontiki_auth::authorization::chain::Authorizer;
 use kontiki_auth::authorization::node::NoPods;
@@ -141,7 +140,10 @@ impl Gate {
         {
             return None;
         }
-        let user = webhook.ask(token, &[ISSUER]).await.ok()??.user;
+
+        let audiences = self.authenticator.issuer().audiences();
+        let audiences: Vec<&str> = audiences.iter().map(String::as_str).collect();
+        let user = webhook.ask(token, &audiences).await.ok()??.user;
         Some(with_credentials(user))
     }
 

@@ -115,6 +115,7 @@ impl Gate {
             ));
         }
 
+        let issuer = self.authenticator.issuer();
         let ours = || {
             let credentials = self.authenticator.read_token(token, clock::unix_s());
             credentials
@@ -123,7 +124,12 @@ impl Gate {
         let credentials = match self.outside_user(token).await {
             Ok(Some(user)) => {
                 let (user, credentials) = with_credentials(user);
-                return Ok(token_review::status(spec, &credentials, Some(user)));
+                return Ok(token_review::status_at(
+                    issuer,
+                    spec,
+                    &credentials,
+                    Some(user),
+                ));
             }
             Ok(None) => ours(),
             Err(error) => Err(error.message),
@@ -131,7 +137,8 @@ impl Gate {
 
         let error = match (credentials, &self.token_webhook) {
             (Ok(credentials), _) => {
-                return Ok(token_review::status(
+                return Ok(token_review::status_at(
+                    issuer,
                     spec,
                     &credentials,
                     self.user_of(&credentials).await?,
@@ -139,7 +146,10 @@ impl Gate {
             }
             (Err(error), None) => error,
             (Err(_), Some(webhook)) => {
-                match webhook.ask(token, &token_review::audiences(spec)).await {
+                match webhook
+                    .ask(token, &token_review::audiences_at(issuer, spec))
+                    .await
+                {
                     Ok(Some(Accepted { user, audiences })) => {
                         return Ok(
                             json!({"authenticated": true, "user": user.info(), "audiences": audiences}),
