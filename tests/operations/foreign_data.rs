@@ -47,7 +47,7 @@ fn a_server_starts_once_its_unusable_token_key_is_replaced() {
     let machine = Machine::boot(&mut network, dir.path(), "only");
     let p256 = "-pkeyopt ec_paramgen_curve:P-256";
     machine.succeed(&format!(
-        "mkdir -p {DATA_DIR}/pki && cd {DATA_DIR}/pki && openssl genpkey -algorithm RSA -out sa.key && \
+        "mkdir -p {DATA_DIR}/pki && cd {DATA_DIR}/pki && openssl genpkey -algorithm ED25519 -out sa.key && \
          openssl req -x509 -newkey ec {p256} -nodes -keyout ca.key -out ca.crt -subj /CN=kubernetes"
     ));
 
@@ -64,5 +64,25 @@ fn a_server_starts_once_its_unusable_token_key_is_replaced() {
     let ask = format!("kubectl --kubeconfig {DATA_DIR}/admin.kubeconfig get --raw /readyz");
     wait_for("the server", TIMEOUT, || {
         machine.run(&ask).status.success().then_some(())
+    });
+}
+
+#[test]
+fn status_names_unreadable_objects_and_the_lack_of_nodes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let machine = Machine::boot(&mut network, dir.path(), "only");
+    machine.spawn("server", "kontiki server");
+    machine.await_status(0, |_| true);
+    let report = machine.succeed("kontiki status");
+    assert!(report.contains("NONE, so no pod can run"), "{report}");
+
+    machine.succeed(&format!(
+        r". {DATA_DIR}/etcdctl.env && printf 'k8s\0' | etcdctl put /registry/pods/default/foreign"
+    ));
+    machine.await_status(1, |report| {
+        let problem = report["problems"][0]["message"].as_str().unwrap();
+        problem.contains("1 of the stored pods cannot be read")
+            && problem.ends_with("default/foreign")
     });
 }

@@ -43,6 +43,8 @@ pub struct Note {
     pub encryption: Option<String>,
     /// Why it cannot decrypt objects.
     pub undecryptable: Vec<String>,
+    /// The damaged objects that its lists leave out.
+    pub malformed: Vec<String>,
 }
 
 impl Note {
@@ -57,6 +59,7 @@ pub struct Findings {
     pub encryption: String,
     pub manifest_errors: watch::Sender<Vec<String>>,
     pub undecryptable: watch::Sender<Vec<String>>,
+    pub malformed: watch::Sender<Vec<String>>,
 }
 
 impl Findings {
@@ -66,9 +69,12 @@ impl Findings {
         // have at once.
         self.undecryptable.send_replace(control.undecryptable());
         loop {
-            let now = control.undecryptable();
-            self.undecryptable
-                .send_if_modified(|before| std::mem::replace(before, now) != *before);
+            for (finding, now) in [
+                (&self.undecryptable, control.undecryptable()),
+                (&self.malformed, control.malformed()),
+            ] {
+                finding.send_if_modified(|before| std::mem::replace(before, now) != *before);
+            }
             tokio::time::sleep(INTERVAL).await;
         }
     }
@@ -84,6 +90,7 @@ pub struct Expiry {
 pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings: Findings) {
     let mut manifests = findings.manifest_errors.subscribe();
     let mut undecryptable = findings.undecryptable.subscribe();
+    let mut malformed = findings.malformed.subscribe();
     let started_unix_s = Timestamp::now().as_second();
     let mut rotation = None;
     let mut fsyncs = Fsyncs::default();
@@ -106,6 +113,7 @@ pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings:
             manifest_errors,
             encryption,
             undecryptable: undecryptable.borrow_and_update().clone(),
+            malformed: malformed.borrow_and_update().clone(),
             ..on_disk
         };
         member.set_note(serde_json::to_value(note).unwrap_or_default());
@@ -114,6 +122,7 @@ pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings:
             () = tokio::time::sleep(INTERVAL) => {}
             Ok(()) = manifests.changed() => {}
             Ok(()) = undecryptable.changed() => {}
+            Ok(()) = malformed.changed() => {}
         }
         // Last, so that the first note does not wait for a store without quorum.
         rotation = tokio::time::timeout(STORE_TIMEOUT, rotation::in_progress(&storage))

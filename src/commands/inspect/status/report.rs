@@ -572,6 +572,9 @@ fn problems_of_member(
             .iter()
             .map(|why| critical(format!("server {name} {why}"), put_back)),
     );
+    let repair = "`kubectl replace` or `kubectl delete` each; if kube-apiserver has stored them, use `kontiki import`";
+    let omitted = |which: &String| warning(format!("on server {name}, {which}"), repair);
+    problems.extend(note.malformed.iter().map(omitted));
     let renew = format!("{read_log}, which could not renew it");
     problems.extend(
         note.certificate

@@ -10,6 +10,7 @@ use super::report::{Member, NodeRow, Quorum, Report, Severity};
 /// More nodes are only counted; the problems name those that matter.
 const NODE_ROWS_MAX: usize = 20;
 const GROWTH_SHOWN_BYTES: u64 = 1 << 20;
+const NO_NODES: &str = "NONE, so no pod can run; `kontiki token create` says how to add one";
 pub(super) const NO_PROBLEMS: &str = "No problems.\n";
 
 pub fn report(report: &Report, now: Timestamp) -> String {
@@ -22,7 +23,11 @@ pub fn report(report: &Report, now: Timestamp) -> String {
             .map(nodes),
     );
 
+    // Servers alone are a valid cluster, so this is no problem that would change the exit status.
     let ready = |all: &Vec<NodeRow>| {
+        if all.is_empty() {
+            return NO_NODES.to_owned();
+        }
         format!(
             "{} of {} ready",
             all.iter().filter(|it| it.is_ready).count(),
