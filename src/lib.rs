@@ -23,6 +23,7 @@ mod upgrade;
 mod version;
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -30,7 +31,7 @@ use kontiki_admin::net;
 
 use crate::commands::inspect::{check, history, plan, status, why};
 use crate::commands::operate::{
-    image, kubeconfig, member, recover, reset, rotate, snapshot, token, undo,
+    image, import, kubeconfig, member, recover, reset, rotate, snapshot, token, undo,
 };
 use crate::commands::run::node_agent::data_plane;
 use crate::commands::run::{control, dev, kube_apiserver, node_agent, proxy, server, store, up};
@@ -113,6 +114,9 @@ enum Command {
     Bench(kontiki_bench::Arguments),
     /// Save, list and restore backups of a cluster: its store and its keys.
     Backup(kontiki_backup::Arguments),
+    /// Move a cluster in: replace the control plane of kubeadm, or copy the objects of any cluster.
+    /// Begins with a report.
+    Import(Box<import::Arguments>),
     /// Make this stopped server the only one of its cluster, after the quorum is lost for good.
     Recover(recover::Arguments),
     /// Replace the cluster's CAs, token key and encryption key without downtime. Also turns
@@ -237,6 +241,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::Backup(arguments) => {
             kontiki_backup::run(&arguments, node_agent::has_foreign_credentials)
         }
+        Command::Import(arguments) => import::run(&arguments, &check_server_config),
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Rotate(arguments) => rotate::run(&arguments),
         Command::Upgrade(arguments) => commands::operate::upgrade::run(&arguments),
@@ -253,6 +258,22 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         true => Err(signals::execute_again()),
         false => Ok(ExitCode::SUCCESS),
     }))
+}
+
+/// Fails if `kontiki server` would refuse this configuration file.
+fn check_server_config(file: &Path) -> anyhow::Result<()> {
+    let words = [
+        "kontiki".as_ref(),
+        "server".as_ref(),
+        "--config".as_ref(),
+        file,
+    ];
+    let words = words.map(OsString::from).to_vec();
+
+    match Arguments::try_parse_from(config_file::expand(words, Arguments::command)?)?.command {
+        Command::Server(arguments) => arguments.check_settings(),
+        _ => unreachable!("the words name `server`"),
+    }
 }
 
 fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {

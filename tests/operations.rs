@@ -6,6 +6,7 @@ mod colleague;
 mod drill;
 mod foreign_data;
 mod identity;
+mod import;
 mod inspect;
 mod keys;
 mod lifetime;

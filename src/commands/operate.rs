@@ -1,5 +1,6 @@
 //! Commands that change a cluster or a machine.
 pub mod image;
+pub mod import;
 pub mod kubeconfig;
 pub mod member;
 pub mod recover;

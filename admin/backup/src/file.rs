@@ -348,9 +348,9 @@ pub(crate) fn ensure_own_objects(snapshot: &dyn Source) -> Result<()> {
     let namespace = status::value(&Db::open(snapshot)?, DEFAULT_NAMESPACE)?;
     ensure!(
         !namespace.is_some_and(|value| value.starts_with(PROTOBUF_MAGIC)),
-        "kube-apiserver has written its objects, and a Kontiki server cannot read them. To keep that \
-         control plane, restore it for `kontiki store` with `kontiki snapshot restore`. To move the \
-         objects, apply their manifests to a new cluster"
+        "kube-apiserver has written its objects, and a Kontiki server cannot read them. `kontiki \
+         import` converts them. To keep that control plane instead, restore it for `kontiki store` \
+         with `kontiki snapshot restore`"
     );
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! `kontiki backup`: saves, lists, verifies and restores backups. Servers take them on a
-//! [`schedule`].
+//! [`schedule`]. An [`import`] restores the data of a kubeadm cluster, and an export is the way back.
 //!
 //! A backup is one [`mod@file`] with a snapshot of the store and the server's keys. A snapshot
 //! alone is not enough: some keys are only in the data directory. The commands default to the
@@ -18,7 +18,9 @@ extern crate kontiki_output;
 mod catalog;
 mod chunks;
 mod credentials;
+mod export;
 mod file;
+pub mod import;
 mod limits;
 mod list;
 mod restore;
@@ -76,6 +78,9 @@ enum Command {
     Verify(verify::Arguments),
     /// Make this machine the only server of a new cluster with the data of a backup.
     Restore(restore::Arguments),
+    /// Turn a backup into a snapshot and keys on which etcd and kube-apiserver serve the same
+    /// objects.
+    Export(export::Arguments),
 }
 
 #[derive(clap::Args, Clone, Debug)]
@@ -175,6 +180,7 @@ pub fn run(arguments: &Arguments, is_foreign: impl IsForeign) -> Result<()> {
         Command::Save(arguments) => runtime.block_on(arguments.run(server)),
         Command::List(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
         Command::Verify(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
+        Command::Export(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
         Command::Restore(arguments) => {
             server.announce();
             runtime.block_on(arguments.run(&server.data_dir, is_foreign))
@@ -336,14 +342,25 @@ impl Progress {
     }
 
     fn show(&mut self, verb: &str, done: u64, all: u64) {
-        if all > LARGE_BYTES
-            && self
-                .last_shown
-                .is_some_and(|last| last.elapsed() >= Duration::from_secs(1))
-        {
-            self.last_shown = Some(Instant::now());
+        if all > LARGE_BYTES && self.is_due() {
             eprintln!("{verb} {} of {}", size(done), size(all));
         }
+    }
+
+    fn count(&mut self, verb: &str, done: usize, all: usize) {
+        if self.is_due() {
+            eprintln!("{verb} {done} of {all} keys");
+        }
+    }
+
+    fn is_due(&mut self) -> bool {
+        let is_due = self
+            .last_shown
+            .is_some_and(|last| last.elapsed() >= Duration::from_secs(1));
+        if is_due {
+            self.last_shown = Some(Instant::now());
+        }
+        is_due
     }
 
     /// Notes are for people at a terminal, not for a server's log.

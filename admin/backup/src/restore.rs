@@ -18,7 +18,7 @@ use kontiki_rules::text::escaped;
 use kontiki_store::bolt::{Db, status};
 use kontiki_store::config::identity;
 use kontiki_store::engine;
-use kontiki_store::member::member_file;
+use kontiki_store::member::{Peer, member_file};
 use kontiki_store::restore::{Restore, restore_from};
 use kontiki_store::url::Url;
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -132,31 +132,14 @@ impl Arguments {
             None => format::INITIAL,
         };
 
-        let options = Restore {
-            snapshot: Default::default(),
-            data_dir: swap::begin(data_dir)?,
-            wal_dir: None,
+        eprintln!("Restoring");
+        let server = NewServer {
             name,
             peers,
-            // Members of the old cluster, and of any other restore, reject the ids that come from
-            // it.
-            token: format!("{:x}", rand::random::<u128>()),
-            skip_hash_check: false,
-            bump_revision: bump(
-                revision,
-                SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
-            ),
-            mark_compacted: true,
+            address,
+            data_format,
         };
-
-        eprintln!("Restoring");
-        build(&options, input, address, data_format).inspect_err(|_| swap::abandon(data_dir))?;
-        if let Some(aside) = swap::commit(data_dir)? {
-            println!(
-                "The previous data is in {}. Remove it when you no longer need it.",
-                aside.display()
-            );
-        }
+        server.install(input, revision, data_dir)?;
 
         if let Some(dir) = foreign_agent {
             let moved = fs::rename(
@@ -176,6 +159,44 @@ impl Arguments {
             "On each other server, run `kontiki reset --server`, and join it again with the command that"
         );
         println!("`kontiki token create --role server` prints here.");
+        Ok(())
+    }
+}
+
+/// The only server of a new cluster.
+pub(crate) struct NewServer {
+    pub name: String,
+    pub peers: Vec<Peer>,
+    pub address: IpAddr,
+    pub data_format: u16,
+}
+
+impl NewServer {
+    /// Gives it the data of `input`, which is at `revision`. The caller has locked `data_dir`.
+    pub(crate) fn install(self, input: &Input<'_>, revision: i64, data_dir: &Path) -> Result<()> {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let options = Restore {
+            snapshot: Default::default(),
+            data_dir: swap::begin(data_dir)?,
+            wal_dir: None,
+            name: self.name,
+            peers: self.peers,
+            // Members of the old cluster, and of any other restore, reject the ids that come from
+            // it.
+            token: format!("{:x}", rand::random::<u128>()),
+            skip_hash_check: false,
+            bump_revision: bump(revision, now),
+            mark_compacted: true,
+        };
+
+        build(&options, input, self.address, self.data_format)
+            .inspect_err(|_| swap::abandon(data_dir))?;
+        if let Some(aside) = swap::commit(data_dir)? {
+            println!(
+                "The previous data is in {}. Remove it when you no longer need it.",
+                aside.display()
+            );
+        }
         Ok(())
     }
 }

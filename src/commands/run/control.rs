@@ -127,6 +127,11 @@ impl Settings {
         config
     }
 
+    pub fn check_shared(&self) -> Result<()> {
+        let mut config = self.config((Ipv4Addr::UNSPECIFIED, API_PORT).into(), Path::new(""));
+        shared::apply(&self.shared.flags(), &mut config).map_err(anyhow::Error::msg)
+    }
+
     /// `None` when `shutdown` comes before the store has a leader.
     pub async fn start(
         &self,

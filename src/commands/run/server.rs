@@ -170,6 +170,11 @@ fn gather(values: Values, notices: &mut Vec<Notice>) -> Result<Values> {
 }
 
 impl Arguments {
+    /// Checks the flags that all servers share against each other.
+    pub fn check_settings(&self) -> Result<()> {
+        self.control.check_shared()
+    }
+
     async fn serve(
         &self,
         values: Values,

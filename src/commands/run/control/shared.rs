@@ -4,6 +4,8 @@ use std::net::Ipv4Addr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
+use kontiki_auth::authentication::token::Issuer;
 use kontiki_control::cluster_settings::{DISABLE, Flags, POD_NETWORK, SERVICE_NETWORK, text_of};
 use kontiki_control::server::{ControlConfig, PodNetwork};
 use kontiki_encodings::duration;
@@ -16,6 +18,9 @@ const NODE_GRACE: &str = "node-grace";
 const TOLERATION: &str = "unreachable-toleration";
 const HISTORY_SIZE: &str = "history-size";
 const HISTORY_RETENTION: &str = "history-retention";
+const ISSUER: &str = "service-account-issuer";
+const AUDIENCES: &str = "api-audiences";
+const KUBELET_INSECURE_TLS: &str = "kubelet-insecure-tls";
 const NODE_GRACE_S: u64 = 4;
 
 const HEADING: &str = "For the whole cluster; servers that join adopt them";
@@ -61,6 +66,17 @@ pub struct Settings {
     /// 24h].
     #[arg(long, value_name = "DURATION", value_parser = retention, help_heading = HEADING)]
     history_retention: Option<Duration>,
+    /// Comma-separated issuers of ServiceAccount tokens. New tokens name the first [default:
+    /// `https://kubernetes.default.svc.cluster.local`].
+    #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new(), help_heading = HEADING)]
+    service_account_issuer: Vec<String>,
+    /// Comma-separated audiences, of which a token needs one for this API [default: the issuers].
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new(), help_heading = HEADING)]
+    api_audiences: Vec<String>,
+    /// Do not verify the certificates of stock kubelets, as kubeadm does not. A node can then divert
+    /// requests for logs and `exec`. Those of agents are still verified.
+    #[arg(long, help_heading = HEADING)]
+    kubelet_insecure_tls: bool,
 }
 
 fn retention(text: &str) -> Result<Duration, String> {
@@ -88,6 +104,7 @@ impl Settings {
             .collect::<Vec<_>>()
             .join(",");
         let disabled: Disabled = self.disable.iter().copied().collect();
+        let joined = |items: &[String]| Some(items.join(",")).filter(|text| !text.is_empty());
         let all = [
             (
                 DISABLE,
@@ -116,6 +133,12 @@ impl Settings {
             (
                 HISTORY_RETENTION,
                 self.history_retention.map(duration::format),
+            ),
+            (ISSUER, joined(&self.service_account_issuer)),
+            (AUDIENCES, joined(&self.api_audiences)),
+            (
+                KUBELET_INSECURE_TLS,
+                self.kubelet_insecure_tls.then(|| true.to_string()),
             ),
         ];
 
@@ -183,6 +206,13 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
     if let Some(text) = flags.get(HISTORY_RETENTION) {
         config.history_retention = retention(text).map_err(|_| invalid(HISTORY_RETENTION))?;
     }
+
+    let list = |flag: &str| {
+        let items = flags.get(flag).into_iter().flat_map(|text| text.split(','));
+        items.map(str::to_owned).collect()
+    };
+    config.issuer = Issuer::new(list(ISSUER), list(AUDIENCES));
+    config.verifies_kubelets = parse(flags, KUBELET_INSECURE_TLS)? != Some(true);
     Ok(())
 }
 

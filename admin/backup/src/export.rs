@@ -1,0 +1,199 @@
+//! `kontiki backup export`: the way out, to etcd and kube-apiserver.
+//!
+//! kube-apiserver reads objects that are stored as JSON, and the same encryption. So the snapshot
+//! only loses Kontiki's own keys, among them the private ones and the history of Secrets.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::BufWriter;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use kontiki_auth::authentication::token::{ISSUER, SigningKey};
+use kontiki_auth::pki::encryption::key::ENCRYPTED;
+use kontiki_auth::pki::encryption::keyring::{self, Keyring};
+use kontiki_auth::pki::{pem, private_folder, write_private};
+use kontiki_control::cluster_settings::{POD_NETWORK, SERVICE_NETWORK};
+use kontiki_rules::text::escaped;
+use kontiki_store::bolt::Db;
+use kontiki_store::bolt::rewrite::LiveKeys;
+use serde::Deserialize;
+
+use super::file::Keys;
+use super::settings::Destination;
+use super::source::{Choice, Input};
+
+const OWN_PREFIX: &str = "/kontiki/";
+const SETTINGS: &str = "/kontiki/settings";
+const SNAPSHOT: &str = "snapshot.db";
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    choice: Choice,
+    /// A new directory for the snapshot and the keys.
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    #[command(flatten)]
+    destination: Destination,
+}
+
+#[derive(Deserialize)]
+struct Setting {
+    value: String,
+}
+
+/// What the snapshot says about the flags that kube-apiserver needs.
+#[derive(Default)]
+struct Found {
+    settings: BTreeMap<String, Setting>,
+    /// Some value needs a key that is not in the backup.
+    has_other_encryption: bool,
+}
+
+impl Arguments {
+    pub(crate) async fn run(&self, data_dir: &Path) -> Result<()> {
+        let out = &self.out;
+        ensure!(
+            !fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_some()),
+            "{} is not empty",
+            out.display()
+        );
+
+        let opened = self.choice.open(&self.destination, data_dir).await?;
+        let input = opened.input()?;
+        let keys = input.keys.as_ref();
+        let keys = keys.context("a snapshot lacks the keys: name a backup")?;
+        eprintln!("Verifying {}", escaped(&input.title));
+        let revision = input.verify()?;
+
+        let files = key_files(keys)?;
+        let keyring = read_keyring(keys)?;
+        private_folder(out)?;
+        private_folder(&out.join("pki"))?;
+        for (name, text) in files {
+            write_private(&out.join("pki").join(name), &text)?;
+        }
+        if !keyring.keys.is_empty() {
+            write_private(&out.join(keyring::FILE), &keyring.text())?;
+        }
+
+        let found = write_snapshot(&input, &keyring, &out.join(SNAPSHOT))
+            .with_context(|| format!("cannot write to {}", out.display()))?;
+        println!("Exported revision {revision} to {}.", out.display());
+        print!(
+            "{}",
+            instructions(&std::path::absolute(out)?, &found, &keyring)
+        );
+        Ok(())
+    }
+}
+
+/// Under kubeadm's names.
+fn key_files(keys: &Keys) -> Result<Vec<(&'static str, String)>> {
+    let text = |name: &str| {
+        keys.get(name)
+            .map(|it| String::from_utf8_lossy(it).into_owned())
+    };
+    let required = |name| text(name).with_context(|| format!("the backup has no {name}"));
+
+    let authority_key = required("ca.key")?;
+    ensure!(
+        pem::blocks(&authority_key).len() == 1,
+        "the backup is from the middle of a rotation of the CA: save another after it"
+    );
+
+    let token_keys = required("sa.key")?;
+    let mut files = vec![
+        ("ca.crt", required("ca.crt")?),
+        ("ca.key", authority_key),
+        ("sa.pub", SigningKey::from_pem(&token_keys)?.public_pem()),
+        // Both programs sign with the first.
+        ("sa.key", token_keys),
+    ];
+    for name in ["front-proxy-ca.crt", "front-proxy-ca.key"] {
+        files.extend(text(name).map(|text| (name, text)));
+    }
+    Ok(files)
+}
+
+fn read_keyring(keys: &Keys) -> Result<Keyring> {
+    let Some(text) = keys.get(keyring::FILE) else {
+        return Ok(Keyring::default());
+    };
+    Keyring::parse(&String::from_utf8_lossy(text))
+        .map_err(|why| anyhow!("{}: {why}", keyring::FILE))
+}
+
+fn write_snapshot(input: &Input<'_>, keyring: &Keyring, path: &Path) -> Result<Found> {
+    let db = Db::open(&*input.snapshot)?;
+    let file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+
+    let mut found = Found::default();
+    LiveKeys::of(&db)?.rewrite::<anyhow::Error>(&mut BufWriter::new(&file), &mut |kv| {
+        if kv.key == SETTINGS {
+            found.settings = serde_json::from_slice(&kv.value).context(SETTINGS)?;
+        }
+        if kv.key.starts_with(OWN_PREFIX.as_bytes()) {
+            return Ok(None);
+        }
+
+        found.has_other_encryption |= kv.value.starts_with(ENCRYPTED.as_bytes())
+            && !keyring.keys.iter().any(|key| key.is_named_by(&kv.value));
+        Ok(Some(kv))
+    })?;
+
+    file.sync_all()?;
+    Ok(found)
+}
+
+fn instructions(out: &Path, found: &Found, keyring: &Keyring) -> String {
+    let out = out.display();
+    let setting = |flag: &str| found.settings.get(flag).map(|it| it.value.as_str());
+
+    let mut api_server = vec![
+        "--allow-privileged=true".to_owned(),
+        "--authorization-mode=Node,RBAC".to_owned(),
+        format!("--client-ca-file={out}/pki/ca.crt"),
+        "--enable-admission-plugins=NodeRestriction".to_owned(),
+        format!("--service-account-key-file={out}/pki/sa.pub"),
+        format!("--service-account-signing-key-file={out}/pki/sa.key"),
+    ];
+    let issuers = setting("service-account-issuer")
+        .unwrap_or(ISSUER)
+        .split(',');
+    api_server.extend(issuers.map(|url| format!("--service-account-issuer={url}")));
+    api_server.extend(setting("api-audiences").map(|list| format!("--api-audiences={list}")));
+    let services = setting(SERVICE_NETWORK);
+    api_server.extend(services.map(|range| format!("--service-cluster-ip-range={range}")));
+    if found.has_other_encryption {
+        api_server.push("--encryption-provider-config=THE FILE THAT THE SERVERS HAVE".to_owned());
+    } else if !keyring.keys.is_empty() {
+        api_server.push(format!(
+            "--encryption-provider-config={out}/{}",
+            keyring::FILE
+        ));
+    }
+
+    let mut text = format!(
+        "Restore it for etcd, so that no client's revision is reused:\n  \
+         etcdutl snapshot restore {out}/{SNAPSHOT} --bump-revision 1000000000 --mark-compacted\n\
+         Give kube-apiserver a certificate from the CA, and these flags:\n"
+    );
+    for flag in api_server {
+        text += &format!("  {}\n", escaped(&flag));
+    }
+    if let Some(pods) = setting(POD_NETWORK) {
+        let pods = escaped(pods);
+        text += &format!(
+            "Give kube-controller-manager:\n  --allocate-node-cidrs=true\n  --cluster-cidr={pods}\n"
+        );
+    }
+    text
+}
