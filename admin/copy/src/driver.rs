@@ -1,0 +1,37 @@
+//! All requests of a copy: [`read`] of both clusters, and [`write()`] to the target.
+
+mod reading;
+mod writing;
+
+use anyhow::Context as _;
+use serde::de::DeserializeOwned;
+
+pub(crate) use self::reading::read;
+pub(crate) use self::writing::write;
+use crate::limits::REQUEST_TIMEOUT;
+
+/// The error of a refusal is the server's `Status`; see [`refusal`].
+async fn send<T: DeserializeOwned>(
+    client: &kube::Client,
+    request: http::Request<Vec<u8>>,
+) -> anyhow::Result<T> {
+    let answer = tokio::time::timeout(REQUEST_TIMEOUT, client.request_text(request)).await;
+    match answer.context("the server does not answer")? {
+        Ok(text) => Ok(serde_json::from_str(&text)?),
+        Err(kube::Error::Api(status)) => Err(Refusal(*status).into()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn get<T: DeserializeOwned>(client: &kube::Client, path: &str) -> anyhow::Result<T> {
+    send(client, http::Request::get(path).body(Vec::new())?).await
+}
+
+fn refusal(error: &anyhow::Error) -> Option<&kube::core::Status> {
+    error.downcast_ref().map(|Refusal(status)| status)
+}
+
+/// Shows only the message, where kube's error would add the whole `Status`.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.message.trim())]
+struct Refusal(kube::core::Status);

@@ -1,0 +1,288 @@
+//! Writes a plan to the target, stage by stage.
+//!
+//! A copy takes up to three writes: the object, its field managers, and the references to owners
+//! that come later. A creation cannot set the managers, because it makes its author the manager of
+//! every field. The next plan notices which write is missing, so a run may end anywhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, bail, ensure};
+use futures::{StreamExt as _, stream};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kontiki_rules::text::escaped;
+use kube::Client;
+use kube::api::{GetParams, Patch, PatchParams};
+use kube::core::Request;
+use serde_json::{Value, json};
+
+use super::{refusal, send};
+use crate::limits::{
+    ATTEMPTS_MAX, ESTABLISH_TIMEOUT, PROGRESS_INTERVAL, REQUESTS_AT_ONCE, RETRY_DELAY,
+};
+use crate::object::{Key, Kind, Object};
+use crate::plan::{self, Action, Decisions, FIELD_MANAGER, Step};
+use crate::{mark, rewrite, services};
+
+/// Not [`FIELD_MANAGER`], whose presence says that a copy is incomplete.
+const OWNERS_MANAGER: &str = "kontiki-import-owners";
+
+pub(crate) async fn write(client: Client, decisions: Decisions) -> anyhow::Result<()> {
+    let mut writer = Writer {
+        client,
+        cluster: decisions.cluster,
+        uids: decisions.uids,
+        lacking_claims: BTreeSet::new(),
+    };
+    let mut failures = BTreeMap::new();
+    let mut unowned = Vec::new();
+
+    for steps in decisions.steps.chunk_by(|a, b| a.stage == b.stage) {
+        let mut copied = 0;
+        for batch in steps.chunks(PROGRESS_INTERVAL) {
+            for (step, result) in each(batch.iter().collect(), |step| writer.copy(step)).await {
+                match result {
+                    Ok(uid) => {
+                        copied += 1;
+                        // Even an owner that is known by now may have come after it.
+                        unowned.extend((!step.owners.is_empty()).then_some(step));
+                        writer.uids.insert(step.uid.clone(), uid);
+                    }
+                    Err(error) => {
+                        writer.note_failure(step);
+                        failures.insert(step.copy.key(), error);
+                    }
+                }
+            }
+            println!("{}: {copied} of {}", batch[0].stage, steps.len());
+        }
+
+        let has_owners = |step: &mut &Step| writer.owners(step).len() == step.owners.len();
+        let ready = unowned.extract_if(.., has_owners).collect();
+        for (step, result) in each(ready, |step| writer.link(step)).await {
+            failures.extend(result.err().map(|error| (step.copy.key(), error)));
+        }
+    }
+
+    conclude(&failures, decisions.unread.len())
+}
+
+async fn each<'a, T, F: Future<Output = T>>(
+    steps: Vec<&'a Step>,
+    work: impl Fn(&'a Step) -> F,
+) -> Vec<(&'a Step, T)> {
+    let futures: Vec<F> = steps.iter().copied().map(work).collect();
+    let results: Vec<T> = stream::iter(futures)
+        .buffered(REQUESTS_AT_ONCE)
+        .collect()
+        .await;
+    steps.into_iter().zip(results).collect()
+}
+
+fn conclude(failures: &BTreeMap<Key, anyhow::Error>, unread: usize) -> anyhow::Result<()> {
+    for (key, error) in failures {
+        eprintln!("Failed: {}", escaped(&format!("{key}: {error:#}")));
+    }
+
+    ensure!(
+        failures.is_empty() && unread == 0,
+        "the copy is incomplete (failed objects: {}, kinds not listed: {unread}); remove the \
+         causes, and run the command again",
+        failures.len()
+    );
+    Ok(())
+}
+
+struct Writer {
+    client: Client,
+    cluster: String,
+    /// The uid in the target for each uid in the source.
+    uids: BTreeMap<String, String>,
+    /// The namespaces in which a claim has failed.
+    lacking_claims: BTreeSet<Option<String>>,
+}
+
+impl Writer {
+    fn note_failure(&mut self, step: &Step) {
+        if step.copy.kind() == Kind::Claim {
+            self.lacking_claims
+                .insert(step.copy.metadata.namespace.clone());
+        }
+    }
+
+    /// Returns the uid of the copy.
+    async fn copy(&self, step: &Step) -> anyhow::Result<String> {
+        let mut copy = step.copy.clone();
+        ensure!(
+            copy.kind() != Kind::StatefulSet
+                || !self.lacking_claims.contains(&copy.metadata.namespace),
+            "a claim of its namespace has failed, and it might make an empty one instead"
+        );
+        copy.metadata.owner_references = Some(self.owners(step));
+
+        let written = loop {
+            let error = match retry(|| self.put(&copy, step.action)).await {
+                Ok(written) => break written,
+                Err(error) => error,
+            };
+            if !give_up_addresses(&mut copy, &error) {
+                return Err(error);
+            }
+        };
+
+        // An empty list would leave the managers as they are. One empty entry clears them.
+        let managers = match step.managers.as_slice() {
+            [] => json!([{}]),
+            managers => json!(managers),
+        };
+        let patch = json!({"uid": written.uid(), "managedFields": managers});
+        match retry(|| self.patch(&copy, FIELD_MANAGER, &patch)).await {
+            // A workload has pruned this revision, or a Job has ended and expired.
+            Err(error) if refusal(&error).is_some_and(|it| it.is_not_found()) => {}
+            result => result.context("cannot restore its field managers")?,
+        }
+
+        if copy.kind() == Kind::Definition {
+            self.await_established(&copy).await?;
+        }
+        Ok(written.uid().to_owned())
+    }
+
+    async fn put(&self, copy: &Object, action: Action) -> anyhow::Result<Object> {
+        if action == Action::Create {
+            match self.store(copy, None).await {
+                // The namespace has got its default account, or an earlier try has arrived.
+                Err(error) if refusal(&error).is_some_and(|it| it.is_already_exists()) => {}
+                result => return result,
+            }
+        }
+
+        let present = self.get(copy).await?;
+        ensure!(
+            mark::is_replaceable(&present, &self.cluster),
+            "the target has got another object of that name meanwhile, which stays"
+        );
+        if action == Action::Complete || !plan::may_update(copy) || present.is_revision() {
+            return Ok(present);
+        }
+        self.store(&rewrite::replacing(copy, &present), Some(copy.name()))
+            .await
+    }
+
+    /// The references to those of its owners that the target has by now.
+    fn owners(&self, step: &Step) -> Vec<OwnerReference> {
+        let translate = |owner: &OwnerReference| {
+            let uid = self.uids.get(&owner.uid)?.clone();
+            Some(OwnerReference {
+                uid,
+                ..owner.clone()
+            })
+        };
+        step.owners.iter().filter_map(translate).collect()
+    }
+
+    async fn link(&self, step: &Step) -> anyhow::Result<()> {
+        let add_missing = || async {
+            let present = self.get(&step.copy).await?;
+            let mut missing = self.owners(step);
+            missing.retain(|owner| present.owners().iter().all(|it| it.uid != owner.uid));
+            if missing.is_empty() {
+                return Ok(());
+            }
+
+            let patch = json!({
+                "resourceVersion": present.metadata.resource_version,
+                "ownerReferences": ([present.owners(), &missing].concat()),
+            });
+            self.patch(&present, OWNERS_MANAGER, &patch).await
+        };
+        retry(add_missing).await.context("cannot set its owners")
+    }
+
+    async fn await_established(&self, definition: &Object) -> anyhow::Result<()> {
+        let polling = async {
+            while !self.get(definition).await?.has_condition("Established") {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            Ok(())
+        };
+        match tokio::time::timeout(ESTABLISH_TIMEOUT, polling).await {
+            Ok(result) => result,
+            Err(_) => bail!("it is not established; its conditions say why"),
+        }
+    }
+
+    async fn get(&self, object: &Object) -> anyhow::Result<Object> {
+        let request = requests(object).get(&encoded(object.name()), &GetParams::default())?;
+        let answer = send(&self.client, request).await?;
+        Ok(Object::parse(object.resource.clone(), answer)?)
+    }
+
+    /// Creates the object, or replaces the one of this name.
+    async fn store(&self, object: &Object, replaced: Option<&str>) -> anyhow::Result<Object> {
+        let path = object.resource.path(object.namespace());
+        // Strict, because a field that the target does not know may be a guard.
+        let query = format!("fieldManager={FIELD_MANAGER}&fieldValidation=Strict");
+        let request = match replaced {
+            None => http::Request::post(format!("{path}?{query}")),
+            Some(name) => http::Request::put(format!("{path}/{}?{query}", encoded(name))),
+        };
+
+        let request = request.header(http::header::CONTENT_TYPE, "application/json");
+        let request = request.body(serde_json::to_vec(&object.to_json())?)?;
+        let answer = send(&self.client, request).await?;
+        Ok(Object::parse(object.resource.clone(), answer)?)
+    }
+
+    async fn patch(&self, object: &Object, manager: &str, metadata: &Value) -> anyhow::Result<()> {
+        let parameters = PatchParams {
+            field_manager: Some(manager.to_owned()),
+            ..PatchParams::default()
+        };
+        let patch = Patch::Merge(json!({"metadata": metadata}));
+        let request = requests(object).patch(&encoded(object.name()), &parameters, &patch)?;
+        send::<Value>(&self.client, request).await.map(drop)
+    }
+}
+
+fn requests(object: &Object) -> Request {
+    Request::new(object.resource.path(object.namespace()))
+}
+
+/// The name of a role may have spaces and other signs.
+fn encoded(name: &str) -> String {
+    percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
+}
+
+/// Repeats after a conflict with a controller, and while the server is busy.
+async fn retry<T, F>(attempt: impl Fn() -> F) -> anyhow::Result<T>
+where
+    F: Future<Output = anyhow::Result<T>>,
+{
+    let may_pass = |error: &anyhow::Error| {
+        refusal(error).is_some_and(|status| matches!(status.code, 409 | 429 | 503 | 504))
+    };
+
+    for count in 1..ATTEMPTS_MAX {
+        match attempt().await {
+            Err(error) if may_pass(&error) => tokio::time::sleep(RETRY_DELAY * count).await,
+            result => return result,
+        }
+    }
+    attempt().await
+}
+
+/// Whether the Service has given up an address or a port that the target has refused.
+fn give_up_addresses(service: &mut Object, error: &anyhow::Error) -> bool {
+    let Some(status) = refusal(error).filter(|_| service.kind() == Kind::Service) else {
+        return false;
+    };
+
+    let causes = status.details.iter().flat_map(|details| &details.causes);
+    let changes: Vec<_> = causes
+        .flat_map(|it| services::give_up(service, &it.field))
+        .collect();
+    for change in &changes {
+        println!("{}", escaped(&format!("{} {change}", service.key())));
+    }
+    !changes.is_empty()
+}

@@ -1,0 +1,314 @@
+//! An object of any kind, as one of the two clusters has listed it.
+//!
+//! Only the metadata is typed. The other fields stay JSON, so that those which this release does
+//! not know reach the target, which refuses them by name.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+/// The kinds that have a rule of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    AdmissionPolicy,
+    AdmissionPolicyBinding,
+    ApiService,
+    Claim,
+    ClusterRole,
+    ClusterRoleBinding,
+    ConfigMap,
+    ControllerRevision,
+    CronJob,
+    CsiDriver,
+    DaemonSet,
+    Definition,
+    Deployment,
+    EndpointSlice,
+    Endpoints,
+    IngressClass,
+    Job,
+    LimitRange,
+    MutatingWebhooks,
+    Namespace,
+    Pod,
+    PriorityClass,
+    Quota,
+    ReplicaSet,
+    ReplicationController,
+    Role,
+    Secret,
+    Service,
+    ServiceAccount,
+    ServiceCidr,
+    StatefulSet,
+    StorageClass,
+    ValidatingWebhooks,
+    Volume,
+    /// Describes the machines or the moment of one cluster, and is never read.
+    Transient,
+    Other,
+}
+
+impl Kind {
+    pub(crate) fn of(group: &str, kind: &str) -> Self {
+        const ADMISSION: &str = "admissionregistration.k8s.io";
+        const RBAC: &str = "rbac.authorization.k8s.io";
+
+        match (group, kind) {
+            ("", "ConfigMap") => Self::ConfigMap,
+            ("", "Endpoints") => Self::Endpoints,
+            ("", "LimitRange") => Self::LimitRange,
+            ("", "Namespace") => Self::Namespace,
+            ("", "PersistentVolume") => Self::Volume,
+            ("", "PersistentVolumeClaim") => Self::Claim,
+            ("", "Pod") => Self::Pod,
+            ("", "ReplicationController") => Self::ReplicationController,
+            ("", "ResourceQuota") => Self::Quota,
+            ("", "Secret") => Self::Secret,
+            ("", "Service") => Self::Service,
+            ("", "ServiceAccount") => Self::ServiceAccount,
+            (ADMISSION, "MutatingWebhookConfiguration") => Self::MutatingWebhooks,
+            (ADMISSION, "ValidatingWebhookConfiguration") => Self::ValidatingWebhooks,
+            (ADMISSION, _) if kind.ends_with("Binding") => Self::AdmissionPolicyBinding,
+            (ADMISSION, _) => Self::AdmissionPolicy,
+            ("apiextensions.k8s.io", "CustomResourceDefinition") => Self::Definition,
+            ("apiregistration.k8s.io", "APIService") => Self::ApiService,
+            ("apps", "ControllerRevision") => Self::ControllerRevision,
+            ("apps", "DaemonSet") => Self::DaemonSet,
+            ("apps", "Deployment") => Self::Deployment,
+            ("apps", "ReplicaSet") => Self::ReplicaSet,
+            ("apps", "StatefulSet") => Self::StatefulSet,
+            ("batch", "CronJob") => Self::CronJob,
+            ("batch", "Job") => Self::Job,
+            ("discovery.k8s.io", "EndpointSlice") => Self::EndpointSlice,
+            ("networking.k8s.io", "IngressClass") => Self::IngressClass,
+            ("networking.k8s.io", "ServiceCIDR") => Self::ServiceCidr,
+            (RBAC, "ClusterRole") => Self::ClusterRole,
+            (RBAC, "ClusterRoleBinding") => Self::ClusterRoleBinding,
+            (RBAC, "Role") => Self::Role,
+            ("scheduling.k8s.io", "PriorityClass") => Self::PriorityClass,
+            ("storage.k8s.io", "CSIDriver") => Self::CsiDriver,
+            ("storage.k8s.io", "StorageClass") => Self::StorageClass,
+
+            ("", "Event" | "Node")
+            | ("certificates.k8s.io", "CertificateSigningRequest" | "PodCertificateRequest")
+            | ("coordination.k8s.io" | "events.k8s.io" | "internal.apiserver.k8s.io", _)
+            | ("networking.k8s.io", "IPAddress")
+            | ("resource.k8s.io", "ResourceSlice")
+            | ("storage.k8s.io", "CSINode" | "CSIStorageCapacity" | "VolumeAttachment")
+            | ("storagemigration.k8s.io", _) => Self::Transient,
+            _ => Self::Other,
+        }
+    }
+
+    pub(crate) fn of_owner(owner: &OwnerReference) -> Self {
+        let group = owner.api_version.rsplit_once('/').unzip().0;
+        Self::of(group.unwrap_or_default(), &owner.kind)
+    }
+}
+
+/// A kind in one version, as discovery describes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Resource {
+    pub group: String,
+    pub version: String,
+    pub kind: String,
+    pub plural: String,
+    pub is_namespaced: bool,
+    /// Whether `status` is a subresource, which a creation ignores.
+    pub has_status: bool,
+    /// Whether a CustomResourceDefinition defines it.
+    pub is_custom: bool,
+}
+
+impl Resource {
+    pub(crate) fn api_version(&self) -> String {
+        if self.group.is_empty() {
+            return self.version.clone();
+        }
+        format!("{}/{}", self.group, self.version)
+    }
+
+    /// The URL path of its objects: those of one namespace, or all.
+    pub(crate) fn path(&self, namespace: Option<&str>) -> String {
+        let root = if self.group.is_empty() { "api" } else { "apis" };
+        let scope = namespace.map(|name| format!("/namespaces/{name}"));
+        let scope = scope.unwrap_or_default();
+        format!("/{root}/{}{scope}/{}", self.api_version(), self.plural)
+    }
+
+    /// Such as `deployments.apps`, which is also the name of a definition.
+    pub(crate) fn name(&self) -> String {
+        if self.group.is_empty() {
+            return self.plural.clone();
+        }
+        format!("{}.{}", self.plural, self.group)
+    }
+}
+
+/// Names the same object in both clusters.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key {
+    pub kind: String,
+    pub group: String,
+    pub namespace: Option<String>,
+    pub name: String,
+}
+
+impl Key {
+    /// Of a kind without a group, such as `Service`.
+    pub(crate) fn core(kind: &str, namespace: Option<&str>, name: &str) -> Self {
+        Self {
+            kind: kind.to_owned(),
+            group: String::new(),
+            namespace: namespace.map(str::to_owned),
+            name: name.to_owned(),
+        }
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.namespace {
+            Some(namespace) => write!(out, "{} {namespace}/{}", self.kind, self.name),
+            None => write!(out, "{} {}", self.kind, self.name),
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Object {
+    pub resource: Arc<Resource>,
+    pub metadata: ObjectMeta,
+    /// All but `apiVersion`, `kind` and `metadata`.
+    pub fields: Value,
+}
+
+pub(crate) type Objects = BTreeMap<Key, Object>;
+
+impl Object {
+    pub(crate) fn parse(resource: Arc<Resource>, json: Value) -> serde_json::Result<Self> {
+        let mut fields: serde_json::Map<String, Value> = serde_json::from_value(json)?;
+        fields.shift_remove("apiVersion");
+        fields.shift_remove("kind");
+        let metadata = fields.shift_remove("metadata").unwrap_or_default();
+
+        Ok(Self {
+            resource,
+            metadata: serde_json::from_value(metadata)?,
+            fields: fields.into(),
+        })
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        let mut json = self.fields.clone();
+        json["apiVersion"] = self.resource.api_version().into();
+        json["kind"] = self.resource.kind.as_str().into();
+        json["metadata"] = json!(self.metadata);
+        json
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        Kind::of(&self.resource.group, &self.resource.kind)
+    }
+
+    pub(crate) fn key(&self) -> Key {
+        Key {
+            kind: self.resource.kind.clone(),
+            group: self.resource.group.clone(),
+            namespace: self.metadata.namespace.clone(),
+            name: self.name().to_owned(),
+        }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.metadata.name.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn namespace(&self) -> Option<&str> {
+        self.metadata.namespace.as_deref()
+    }
+
+    pub(crate) fn uid(&self) -> &str {
+        self.metadata.uid.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn label(&self, name: &str) -> Option<&str> {
+        Some(self.metadata.labels.as_ref()?.get(name)?)
+    }
+
+    pub(crate) fn annotation(&self, name: &str) -> Option<&str> {
+        Some(self.metadata.annotations.as_ref()?.get(name)?)
+    }
+
+    pub(crate) fn remove_annotation(&mut self, name: &str) -> Option<String> {
+        self.metadata.annotations.as_mut()?.remove(name)
+    }
+
+    pub(crate) fn owners(&self) -> &[OwnerReference] {
+        let owners = self.metadata.owner_references.as_deref();
+        owners.unwrap_or_default()
+    }
+
+    pub(crate) fn controller(&self) -> Option<&OwnerReference> {
+        let mut owners = self.owners().iter();
+        owners.find(|owner| owner.controller == Some(true))
+    }
+
+    /// The string at a JSON pointer.
+    pub(crate) fn text(&self, pointer: &str) -> Option<&str> {
+        self.fields.pointer(pointer)?.as_str()
+    }
+
+    /// The items of the list at a JSON pointer.
+    pub(crate) fn items(&self, pointer: &str) -> &[Value] {
+        let list = self.fields.pointer(pointer).and_then(Value::as_array);
+        list.map_or(&[], Vec::as_slice)
+    }
+
+    /// A typed view of `spec`, to read from.
+    pub(crate) fn spec<S: DeserializeOwned + Default>(&self) -> S {
+        S::deserialize(&self.fields["spec"]).unwrap_or_default()
+    }
+
+    /// Removes a field from the map at a JSON pointer.
+    pub(crate) fn remove(&mut self, pointer: &str, field: &str) -> Option<Value> {
+        let map = self.fields.pointer_mut(pointer)?.as_object_mut()?;
+        map.shift_remove(field)
+    }
+
+    pub(crate) fn has_condition(&self, condition: &str) -> bool {
+        let mut conditions = self.items("/status/conditions").iter();
+        conditions.any(|it| it["type"] == condition && it["status"] == "True")
+    }
+
+    /// Whether it is an earlier or the current revision of a built-in workload.
+    pub(crate) fn is_revision(&self) -> bool {
+        matches!(
+            (self.kind(), self.controller().map(Kind::of_owner)),
+            (Kind::ReplicaSet, Some(Kind::Deployment))
+                | (
+                    Kind::ControllerRevision,
+                    Some(Kind::DaemonSet | Kind::StatefulSet)
+                )
+        )
+    }
+
+    /// The namespace and the name of the Helm release that it is part of, or records.
+    pub(crate) fn release(&self) -> Option<(&str, &str)> {
+        if self.kind() == Kind::Secret && self.label("owner") == Some("helm") {
+            return self.namespace().zip(self.label("name"));
+        }
+        let namespace = self.annotation("meta.helm.sh/release-namespace");
+        namespace.zip(self.annotation("meta.helm.sh/release-name"))
+    }
+
+    pub(crate) fn is_token(&self) -> bool {
+        self.kind() == Kind::Secret
+            && self.text("/type") == Some("kubernetes.io/service-account-token")
+    }
+}

@@ -1,0 +1,258 @@
+//! The words of the report: what is copied, what changes, and what is left out and why.
+//!
+//! What a user may have to act on is listed by name. The rest is only counted.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display, Formatter};
+
+use kontiki_rules::text::escaped;
+
+use crate::object::Key;
+use crate::plan::{Action, Decisions};
+
+/// Why an object is not copied. The report has them in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reason {
+    Admission,
+    NoService,
+    NotServed,
+    Exists,
+    NeverUpdated,
+    LocalData,
+    InUse,
+    Released,
+    HelmChart,
+    SystemNamespace,
+    NoController,
+    Finished,
+    Scheduled,
+    Deleted,
+    K3s,
+    BuiltIn,
+    Generated,
+    Same,
+    NotNeeded,
+}
+
+impl Reason {
+    fn text(self) -> &'static str {
+        match self {
+            Self::Admission => {
+                "admission rules of other namespaces; the target will not enforce them"
+            }
+            Self::NoService => "their Service does not come along; the target will not call them",
+            Self::NotServed => "the target does not serve their kind in any version of the source",
+            Self::Exists => "the target has another object of that name, which stays",
+            Self::NeverUpdated => "changed in the source, but copies of their kind are not updated",
+            Self::LocalData => "their data is on the source's nodes",
+            Self::InUse => "they take one writer, and a pod of the source uses them",
+            Self::Released => "their claims are gone",
+            Self::HelmChart => "only k3s installs them; manage their releases with helm",
+            Self::SystemNamespace => "of a system namespace, which only --namespace copies",
+            Self::NoController => "the object that controls them is not copied",
+            Self::Finished => "finished, and would run again",
+            Self::Scheduled => "started by a CronJob, and finish in the source",
+            Self::Deleted => "being deleted",
+            Self::K3s => "part of k3s or of its add-ons",
+            Self::BuiltIn => "part of the source's control plane",
+            Self::Generated => "made again by their controllers",
+            Self::Same => "the target has the same",
+            Self::NotNeeded => "not needed by what is copied",
+        }
+    }
+
+    fn is_listed(self) -> bool {
+        self <= Self::NoController
+    }
+}
+
+/// How a copy differs from its original, or behaves differently.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    AddressOutOfRange {
+        address: String,
+    },
+    AddressTaken {
+        address: String,
+    },
+    AfterPods,
+    BuiltInProxy,
+    DataMissing {
+        volume: String,
+        location: Option<String>,
+    },
+    LoadBalancer {
+        address: String,
+    },
+    NewToken,
+    NoConversion,
+    NodePort {
+        port: i32,
+    },
+    NotDefault,
+    OwnerLost {
+        owner: String,
+    },
+    RunsInBoth,
+    SharedVolume {
+        driver: Option<String>,
+    },
+    StartsOver,
+    VolumeInUse {
+        volume: String,
+    },
+    WithoutAddOn,
+}
+
+impl Display for Change {
+    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::AddressOutOfRange { address } => {
+                write!(
+                    out,
+                    "loses cluster IP {address}, which is in no ServiceCIDR of the target"
+                )
+            }
+            Self::AddressTaken { address } => {
+                write!(out, "loses cluster IP {address}, which is not available")
+            }
+            Self::AfterPods => {
+                out.write_str("comes last, so pods that start earlier are not mutated")
+            }
+            Self::BuiltInProxy => out.write_str("is served by the built-in proxy, not by Traefik"),
+            Self::DataMissing { volume, location } => {
+                write!(
+                    out,
+                    "stays Pending until you create PersistentVolume {volume} with its data"
+                )?;
+                location
+                    .iter()
+                    .try_for_each(|it| write!(out, ", from {it}"))
+            }
+            Self::LoadBalancer { address } => {
+                write!(
+                    out,
+                    "does not bring the address {address} of its load balancer"
+                )
+            }
+            Self::NewToken => {
+                out.write_str("gets a new token; the old one works only in the source")
+            }
+            Self::NoConversion => {
+                out.write_str("serves only its stored version, without its conversion webhook")
+            }
+            Self::NodePort { port } => {
+                write!(out, "loses node port {port}, which is not available")
+            }
+            Self::NotDefault => {
+                out.write_str("is no longer the default, because the target has one")
+            }
+            Self::OwnerLost { owner } => {
+                write!(out, "loses its owner {owner}, which is not copied")
+            }
+            Self::RunsInBoth => out.write_str("runs in both clusters until you suspend one"),
+            Self::SharedVolume { driver } => {
+                out.write_str("shares its data with the source, so its reclaim policy is Retain")?;
+                driver
+                    .iter()
+                    .try_for_each(|it| write!(out, "; it needs the CSI driver {it}"))
+            }
+            Self::StartsOver => out.write_str("has not finished, and starts from the beginning"),
+            Self::VolumeInUse { volume } => write!(
+                out,
+                "stays Pending while the source uses {volume}; stop its pods there, and import again"
+            ),
+            Self::WithoutAddOn => {
+                out.write_str("comes without the add-on of k3s that installed it")
+            }
+        }
+    }
+}
+
+impl Display for Decisions {
+    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        self.write_steps(out)?;
+
+        let changes = self.changes.iter();
+        let changes = changes.map(|(key, change)| format!("{key} {change}"));
+        section(out, "What changes", changes)?;
+
+        self.write_left_out(out)?;
+        let title = "Not read, because an aggregated API keeps their objects";
+        section(out, title, &self.aggregated)?;
+
+        let unread = self.unread.iter();
+        let unread = unread.map(|(name, error)| format!("{name}: {error}"));
+        section(
+            out,
+            "Not copied, because the source did not list them",
+            unread,
+        )
+    }
+}
+
+impl Decisions {
+    fn write_steps(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        let steps = self.steps.iter();
+        let (created, updated): (Vec<_>, Vec<_>) =
+            steps.partition(|it| it.action == Action::Create);
+        writeln!(
+            out,
+            "Objects: {} to create, {} to update, {} up to date, {} left out.",
+            created.len(),
+            updated.len(),
+            self.up_to_date,
+            self.left_out.len()
+        )?;
+
+        let created: Vec<Key> = created.iter().map(|it| it.copy.key()).collect();
+        section(out, "To create", counted(&created))?;
+        section(out, "To update", updated.iter().map(|it| it.copy.key()))
+    }
+
+    fn write_left_out(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        let mut by_reason: BTreeMap<Reason, Vec<&Key>> = BTreeMap::new();
+        for (key, reason) in &self.left_out {
+            by_reason.entry(*reason).or_default().push(key);
+        }
+
+        for (reason, keys) in by_reason {
+            let title = format!("Left out ({})", reason.text());
+            if reason.is_listed() {
+                section(out, &title, keys)?;
+            } else {
+                section(out, &title, [counted(keys).join(", ")])?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Such as `3 Secret`, for each kind.
+fn counted<'a>(keys: impl IntoIterator<Item = &'a Key>) -> Vec<String> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for key in keys {
+        *counts.entry(&key.kind).or_default() += 1;
+    }
+
+    let counts = counts.into_iter();
+    counts
+        .map(|(kind, count)| format!("{count} {kind}"))
+        .collect()
+}
+
+/// Writes nothing if there are no lines.
+fn section(
+    out: &mut Formatter<'_>,
+    title: &str,
+    lines: impl IntoIterator<Item = impl Display>,
+) -> fmt::Result {
+    for (index, line) in lines.into_iter().enumerate() {
+        if index == 0 {
+            writeln!(out, "\n{title}:")?;
+        }
+        // Names and errors are the source's, and must not pass for lines of ours.
+        writeln!(out, "  {}", escaped(&line.to_string()))?;
+    }
+    Ok(())
+}

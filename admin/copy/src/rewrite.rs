@@ -1,0 +1,151 @@
+//! Makes from an object of the source the one that the target is given.
+//!
+//! What the source has assigned is removed, so that the target assigns its own. Each difference
+//! that a user would notice is returned as a [`Change`], for the report.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_rules::ingress;
+
+use crate::object::{Kind, Object, Objects};
+use crate::report::Change;
+use crate::{k3s, volumes};
+
+const DEFAULT_STORAGE_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+
+/// The labels that tie a Job's pods to its uid.
+const JOB_UID_LABELS: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
+
+/// The copy has neither owners nor field managers, which the driver adds.
+pub(crate) fn rewrite(original: &Object, target: &Objects) -> (Object, Vec<Change>) {
+    let mut copy = bare(original);
+    let mut changes = Vec::new();
+
+    match original.kind() {
+        Kind::Claim => volumes::rewrite_claim(&mut copy),
+        Kind::CronJob if original.fields["spec"]["suspend"] != true => {
+            changes.push(Change::RunsInBoth);
+        }
+        Kind::Definition if k3s::is_packaged(original) => changes.push(Change::WithoutAddOn),
+        Kind::IngressClass => {
+            changes.extend(serve_built_in(&mut copy, target));
+            changes.extend(yield_default(
+                &mut copy,
+                ingress::DEFAULT_ANNOTATION,
+                target,
+            ));
+        }
+        Kind::Job => changes.extend(rewrite_job(&mut copy, original)),
+        Kind::MutatingWebhooks => changes.push(Change::AfterPods),
+        Kind::Pod => rewrite_pod(&mut copy),
+        // Its Deployment scales it once it has adopted it. So no pod of an old revision starts.
+        Kind::ReplicaSet if original.is_revision() => copy.fields["spec"]["replicas"] = 0.into(),
+        Kind::Secret if original.is_token() => changes.push(rewrite_token(&mut copy)),
+        Kind::Service => changes.extend(load_balancer_addresses(original)),
+        Kind::StorageClass => {
+            changes.extend(yield_default(&mut copy, DEFAULT_STORAGE_CLASS, target))
+        }
+        Kind::Volume => changes.push(volumes::rewrite_volume(&mut copy)),
+        _ => {}
+    }
+    (copy, changes)
+}
+
+/// The update that turns an earlier copy, `present`, into this one.
+pub(crate) fn replacing(copy: &Object, present: &Object) -> Object {
+    let mut update = copy.clone();
+    update.metadata = ObjectMeta {
+        labels: update.metadata.labels,
+        annotations: update.metadata.annotations,
+        ..present.metadata.clone()
+    };
+    update
+}
+
+fn bare(original: &Object) -> Object {
+    let mut copy = original.clone();
+    let metadata = copy.metadata;
+    copy.metadata = ObjectMeta {
+        name: metadata.name,
+        namespace: metadata.namespace,
+        labels: metadata.labels,
+        annotations: metadata.annotations,
+        // Those of built-in kinds are added by controllers, which the target may lack. Those of a
+        // custom resource may be its author's choice.
+        finalizers: metadata.finalizers.filter(|_| original.resource.is_custom),
+        ..ObjectMeta::default()
+    };
+
+    if original.resource.has_status {
+        copy.remove("", "status");
+    }
+    copy
+}
+
+fn rewrite_job(job: &mut Object, original: &Object) -> Option<Change> {
+    if job.fields["spec"]["manualSelector"] != true {
+        job.remove("/spec", "selector");
+        for label in JOB_UID_LABELS {
+            job.remove("/spec/template/metadata/labels", label);
+            if let Some(labels) = &mut job.metadata.labels {
+                labels.remove(label);
+            }
+        }
+    }
+    original
+        .text("/status/startTime")
+        .map(|_| Change::StartsOver)
+}
+
+/// Removes what the scheduler, admission and `kubectl debug` have added.
+fn rewrite_pod(pod: &mut Object) {
+    for field in [
+        "ephemeralContainers",
+        "nodeName",
+        "overhead",
+        "preemptionPolicy",
+        "priority",
+    ] {
+        pod.remove("/spec", field);
+    }
+}
+
+/// The target would delete a Secret that names another uid, and keep a token that it cannot verify.
+fn rewrite_token(secret: &mut Object) -> Change {
+    secret.remove_annotation("kubernetes.io/service-account.uid");
+    secret.remove("/data", "token");
+    secret.remove("/data", "ca.crt");
+    Change::NewToken
+}
+
+fn load_balancer_addresses(service: &Object) -> impl Iterator<Item = Change> {
+    let entries = service.items("/status/loadBalancer/ingress").iter();
+    let addresses = entries.filter_map(|it| it["ip"].as_str().or(it["hostname"].as_str()));
+    addresses.map(|address| Change::LoadBalancer {
+        address: address.to_owned(),
+    })
+}
+
+/// k3s' Traefik does not come along, so the built-in proxy takes its class, unless that is off.
+fn serve_built_in(class: &mut Object, target: &Objects) -> Option<Change> {
+    let is_built_in = |it: &Object| {
+        it.kind() == Kind::IngressClass && it.text("/spec/controller") == Some(ingress::CONTROLLER)
+    };
+    if !k3s::is_packaged(class) || !target.values().any(is_built_in) {
+        return None;
+    }
+
+    class.fields["spec"]["controller"] = ingress::CONTROLLER.into();
+    Some(Change::BuiltInProxy)
+}
+
+/// Of two default classes the newer wins, so a copy would displace the target's.
+fn yield_default(class: &mut Object, annotation: &str, target: &Objects) -> Option<Change> {
+    let is_default = |it: &Object| it.annotation(annotation) == Some("true");
+    let mut others = target.values().filter(|it| it.kind() == class.kind());
+    if !is_default(class) || !others.any(|it| it.name() != class.name() && is_default(it)) {
+        return None;
+    }
+
+    class.remove_annotation(annotation);
+    Some(Change::NotDefault)
+}
