@@ -7,6 +7,7 @@ mod drill;
 mod foreign_data;
 mod identity;
 mod import;
+mod import_through_api;
 mod inspect;
 mod keys;
 mod lifetime;
