@@ -160,6 +160,12 @@ impl Source {
             ..Self::default()
         }
     }
+
+    /// `None` stands for the kubeconfig's current context.
+    #[must_use]
+    pub fn in_context(self, context: Option<String>) -> Self {
+        Self { context, ..self }
+    }
 }
 
 impl SearchPaths {

@@ -160,6 +160,7 @@ const GUARDS: &[&str] = &[
     "e2e kubernetes::undo::a_deleted_namespace_",
     "e2e kubernetes::volumes::",
     "e2e operations::import::",
+    "e2e operations::import_through_api::",
     "e2e operations::upgrade::failures::a_machine_returns_",
     "e2e operations::upgrade::failures::an_unfit_",
     "e2e operations::upgrade::rollout::an_interrupted_",

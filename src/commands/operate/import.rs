@@ -1,26 +1,74 @@
-//! `kontiki import`: moves another cluster in.
+//! `kontiki import`: moves another cluster in, from a snapshot of its etcd or through its API.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use kontiki_admin::confirm::Confirm;
+use kontiki_admin::kubeconfig::Source;
+use kontiki_admin::net;
 
-#[derive(clap::Args, Clone, Debug)]
+const OF_SNAPSHOT: &str = "From a snapshot";
+const OF_API: &str = "Through the API, into the cluster of --kubeconfig";
+
+#[derive(clap::Args, Debug)]
 #[group(skip)]
 pub struct Arguments {
     /// A snapshot of the etcd of a kubeadm cluster, whose control plane this machine replaces.
-    snapshot: PathBuf,
+    #[arg(
+        required_unless_present = "from_kubeconfig",
+        conflicts_with_all = ["from_kubeconfig", "from_context", "namespaces", "kubeconfig", "context", "cluster"]
+    )]
+    snapshot: Option<PathBuf>,
     /// Only print the report.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     confirm: Confirm,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = OF_SNAPSHOT)]
     kubeadm: kontiki_backup::import::Options,
+    /// The kubeconfig of the cluster whose objects are copied. It is only read.
+    #[arg(long, value_name = "FILE", conflicts_with = "kubeadm", help_heading = OF_API)]
+    from_kubeconfig: Option<PathBuf>,
+    /// Its context [default: its current one].
+    #[arg(long, value_name = "NAME", help_heading = OF_API)]
+    from_context: Option<String>,
+    #[command(flatten, next_help_heading = OF_API)]
+    copy: kontiki_copy::Options,
+    #[command(flatten, next_help_heading = OF_API)]
+    target: Source,
 }
 
 /// `check` fails unless a server would start with a configuration file.
 pub fn run(arguments: &Arguments, check: &dyn Fn(&Path) -> Result<()>) -> Result<()> {
-    let confirm = (!arguments.dry_run).then_some(arguments.confirm);
-    arguments.kubeadm.run(&arguments.snapshot, confirm, check)
+    match &arguments.snapshot {
+        Some(snapshot) => {
+            let confirm = (!arguments.dry_run).then_some(arguments.confirm);
+            arguments.kubeadm.run(snapshot, confirm, check)
+        }
+        None => net::current_thread()?.block_on(arguments.copy()),
+    }
+}
+
+impl Arguments {
+    async fn copy(&self) -> Result<()> {
+        let source = Source::at(self.from_kubeconfig.as_deref());
+        let source = source.in_context(self.from_context.clone()).choose();
+        let source = source.context("the cluster to copy from")?.client().await?;
+        let target = self.target.choose()?;
+        target.announce();
+
+        let plan = kontiki_copy::plan(source, target.client().await?, &self.copy).await?;
+        if self.dry_run {
+            println!("{plan}\nThis was a dry run: nothing was changed.");
+            return Ok(());
+        }
+
+        if plan.is_empty() {
+            println!("{plan}");
+        } else {
+            self.confirm.ask(&plan.to_string())?;
+        }
+        // Also without a write, it fails if the source has not listed a kind.
+        plan.apply().await
+    }
 }
