@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use kontiki_auth::authentication::token::{ISSUER, SigningKey};
+use kontiki_auth::authentication::token::ISSUER;
 use kontiki_auth::pki::encryption::key::ENCRYPTED;
 use kontiki_auth::pki::encryption::keyring::{self, Keyring};
 use kontiki_auth::pki::{pem, private_folder, write_private};
@@ -109,7 +109,7 @@ fn key_files(keys: &Keys) -> Result<Vec<(&'static str, String)>> {
     let mut files = vec![
         ("ca.crt", required("ca.crt")?),
         ("ca.key", authority_key),
-        ("sa.pub", SigningKey::from_pem(&token_keys)?.public_pem()),
+        ("sa.pub", pem::public_token_keys(&token_keys)?),
         // Both programs sign with the first.
         ("sa.key", token_keys),
     ];

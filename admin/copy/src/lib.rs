@@ -16,6 +16,8 @@
 #[macro_use]
 extern crate kontiki_output;
 
+mod clusters;
+mod difference;
 mod discovery;
 mod driver;
 mod k3s;

@@ -7,45 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, OwnerReference};
 
-use crate::object::{Key, Kind, Object, Objects, Resource};
+use crate::clusters::{Source, Target};
+use crate::difference::{Change, Reason};
+use crate::object::{Key, Kind, Object};
 use crate::order::Stage;
-use crate::report::{Change, Reason};
 use crate::select::{self, Selection, select};
 use crate::services::Allocations;
 use crate::volumes::Volumes;
-use crate::{mark, origin, rewrite};
+use crate::{mark, rewrite};
 
 /// The field manager of a copy, until those of its original are restored.
 pub(crate) const FIELD_MANAGER: &str = "kontiki-import";
-
-#[derive(Default)]
-pub(crate) struct Source {
-    /// The uid of `kube-system`, which identifies the cluster.
-    pub cluster: String,
-    /// The namespaces that the user has named.
-    pub chosen: BTreeSet<String>,
-    pub objects: Objects,
-    /// The kinds and groups that could not be listed, each with the error.
-    pub unread: BTreeMap<String, String>,
-    /// The groups of aggregated APIs, whose objects another program keeps.
-    pub aggregated: BTreeSet<String>,
-}
-
-impl Source {
-    pub(crate) fn includes(&self, namespace: &str) -> bool {
-        if self.chosen.is_empty() {
-            return !origin::is_system_namespace(namespace);
-        }
-        self.chosen.contains(namespace)
-    }
-}
-
-#[derive(Default)]
-pub(crate) struct Target {
-    pub served: Vec<Resource>,
-    /// Of the kinds that the source has objects of, and the ServiceCIDRs.
-    pub objects: Objects,
-}
 
 #[derive(Default)]
 pub(crate) struct Decisions {

@@ -6,8 +6,8 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_rules::ingress;
 
+use crate::difference::Change;
 use crate::object::{Kind, Object, Objects};
-use crate::report::Change;
 use crate::{k3s, volumes};
 
 const DEFAULT_STORAGE_CLASS: &str = "storageclass.kubernetes.io/is-default-class";

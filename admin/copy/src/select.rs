@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::clusters::{Source, Target};
+use crate::difference::Reason;
 use crate::needs::Needs;
 use crate::object::{Key, Kind, Object};
-use crate::plan::{Source, Target};
-use crate::report::Reason;
 use crate::volumes::Volumes;
 use crate::{discovery, k3s, mark, origin};
 

@@ -10,8 +10,8 @@ use k8s_openapi::api::core::v1::ServiceSpec;
 use kontiki_rules::network::Network;
 use serde_json::{Value, json};
 
+use crate::difference::Change;
 use crate::object::{Key, Kind, Object, Objects};
-use crate::report::Change;
 
 /// The target's ranges, and which Service has what.
 pub(crate) struct Allocations<'a> {

@@ -10,9 +10,9 @@ use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use kontiki_rules::local_volumes;
 use serde_json::json;
 
+use crate::difference::{Change, Reason};
 use crate::object::{Key, Kind, Object, Objects};
 use crate::origin;
-use crate::report::{Change, Reason};
 
 /// What the source's controllers have noted about a binding.
 const BINDING_ANNOTATIONS: [&str; 5] = [

@@ -171,11 +171,11 @@ impl Keys {
 
     fn add_token_keys(&mut self, api_server: &Component, report: &mut Report) -> Result<()> {
         const FLAG: &str = "service-account-key-file";
-        let public_of = |private: &str| SigningKey::from_pem(private).map(|key| key.public_pem());
         let bare = |block: &str| block.split_whitespace().collect::<String>();
 
         let signing = KeyFile::of(api_server, "service-account-signing-key-file")?;
-        let own = public_of(&signing.text).with_context(|| signing.name().to_string())?;
+        let own =
+            pem::public_token_keys(&signing.text).with_context(|| signing.name().to_string())?;
         let own: Vec<String> = pem::blocks(&own).iter().map(|block| bare(block)).collect();
 
         let mut private = pem::blocks(&signing.text).concat();
@@ -183,7 +183,7 @@ impl Keys {
         for path in api_server.list(FLAG) {
             let file = KeyFile::read(&api_server.locate(path))?;
             for block in pem::blocks(&file.text) {
-                let derived = public_of(&block).ok();
+                let derived = pem::public_token_keys(&block).ok();
                 let public = bare(derived.as_ref().unwrap_or(&block));
                 is_verified |= public == own[0];
 

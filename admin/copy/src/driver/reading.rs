@@ -13,10 +13,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{get, send};
+use crate::clusters::{Source, Target};
 use crate::discovery;
 use crate::limits::{PAGE_SIZE, REQUESTS_AT_ONCE};
 use crate::object::{Key, Kind, Object, Resource};
-use crate::plan::{Source, Target};
 
 pub(crate) async fn read(
     source: Client,

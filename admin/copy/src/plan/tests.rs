@@ -6,6 +6,7 @@ use expect_test::{Expect, expect};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::object::{Objects, Resource};
 use crate::services;
 
 const TARGET: &str = "networking.k8s.io/ServiceCIDR kubernetes {spec: {cidrs: [10.96.0.0/16]}}";

@@ -236,9 +236,9 @@ impl SigningKey {
         self.issuer().openid_configuration(&algorithms)
     }
 
-    /// The public keys, as kube-apiserver's `--service-account-key-file` has them.
-    pub fn public_pem(&self) -> String {
-        self.pairs.read().iter().map(Pair::public_pem).collect()
+    /// The SubjectPublicKeyInfo of each key.
+    pub(crate) fn public_keys(&self) -> Vec<Vec<u8>> {
+        self.pairs.read().iter().map(Pair::public_der).collect()
     }
 
     pub fn replace(&self, pem: &str) -> Result<(), KeyError> {

@@ -10,6 +10,7 @@ use rustls_pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
 
 use super::ca::CaKeyPair;
+use crate::authentication::token::{KeyError, SigningKey};
 
 /// The blocks of a text, each with its line end.
 pub fn blocks(text: &str) -> Vec<String> {
@@ -20,7 +21,7 @@ pub fn blocks(text: &str) -> Vec<String> {
         .collect()
 }
 
-pub(crate) fn block(label: &str, der: &[u8]) -> String {
+pub(super) fn block(label: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let lines: Vec<_> = text
         .as_bytes()
@@ -31,6 +32,15 @@ pub(crate) fn block(label: &str, der: &[u8]) -> String {
         "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
         lines.join("\n")
     )
+}
+
+/// The public halves of token keys, as kube-apiserver's `--service-account-key-file` has them.
+///
+/// # Errors
+/// When `private` has no such key.
+pub fn public_token_keys(private: &str) -> Result<String, KeyError> {
+    let keys = SigningKey::from_pem(private)?.public_keys();
+    Ok(keys.iter().map(|der| block("PUBLIC KEY", der)).collect())
 }
 
 /// The fingerprints of all certificates in a text.

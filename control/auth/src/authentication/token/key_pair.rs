@@ -98,8 +98,8 @@ impl Pair {
         }
     }
 
-    pub(super) fn public_pem(&self) -> String {
-        crate::pki::pem::block("PUBLIC KEY", self.public.as_ref())
+    pub(super) fn public_der(&self) -> Vec<u8> {
+        self.public.as_ref().to_vec()
     }
 
     pub(super) fn web_key(&self) -> Value {
