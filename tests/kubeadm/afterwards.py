@@ -14,7 +14,8 @@ AGENT_IMAGES = {"busybox": "1", "webhook": "1", "kube-proxy": images.KUBERNETES,
 
 
 def roll_out(site):
-    """`helm upgrade` replaces the pods of one Deployment under load, and no others."""
+    """`helm upgrade` replaces only the pods of its Deployment, under load. A StatefulSet and a DaemonSet roll too."""
+    client = site.client
     before = inventory.containers(site)
     with load.steady(site):
         shop.upgrade(site, "second")
@@ -24,6 +25,20 @@ def roll_out(site):
 
     inventory.assert_same("containers", others(before), others(inventory.containers(site)))
 
+    # The new pod comes from the revision that kube-controller-manager has recorded.
+    client.run("kubectl delete pod ledger-0")
+    client.eventually("kubectl wait --for=condition=Ready pod/ledger-0 --timeout=10s")
+    shop.logs_and_exec_work(client)
+
+    before = inventory.containers(site)
+    for workload in ["statefulset/ledger", "daemonset/kube-proxy -n kube-system"]:
+        client.run(f"kubectl rollout restart {workload}; kubectl rollout status {workload} --timeout=5m")
+
+    after = inventory.containers(site)
+    kept = [pod for pod in after if pod.startswith(("ledger-", "kube-proxy-")) and after[pod] == before.get(pod)]
+    assert not kept, f"the rollouts left {kept} running"
+    shop.await_pages(site)
+
 
 def grow(site):
     """Two more servers join, and each serves the old credentials and the Secrets."""
@@ -32,7 +47,7 @@ def grow(site):
         for count, machine in [(2, site.second), (3, site.third)]:
             machine.start("kontiki", f"exec {join_command(site, 'server')}")
             kubeadm.await_api(site, machine, "kontiki")
-            wait_for(f"{count} servers", lambda count=count: len(status(site)["servers"]) == count)
+            wait_for(f"{count} servers", lambda count=count: status(site)["votersUp"] == count)
         site.first.eventually("kontiki status")
 
         try:
@@ -54,6 +69,9 @@ def become_agent(site):
     with load.steady(site, nodes=[site.first], paths=["/"]):
         client.run("kubectl drain worker --ignore-daemonsets --timeout=5m")
         remove_kubelet(worker)
+        # A token gets no certificate for the name of a Ready node.
+        client.run("kubectl wait --for=condition=Ready=Unknown node/worker --timeout=5m")
+
         worker.start("kontiki", f"exec {join_command(site, 'agent')} {agent_flags(site)}")
         client.eventually("kubectl get node worker -o 'jsonpath={..containerRuntimeVersion}' | grep kontiki")
         client.run("kubectl uncordon worker")

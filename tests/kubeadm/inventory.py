@@ -6,6 +6,8 @@ import json
 PASSING = ["events", "events.events.k8s.io", "componentstatuses", "certificatesigningrequests.certificates.k8s.io"]
 # Outside the shop's namespace.
 USERS_KINDS = ["PersistentVolume", "CustomResourceDefinition", "ValidatingWebhookConfiguration", "DaemonSet"]
+# Kontiki serves a later release of Kubernetes, and an upgrade to that would add them too.
+NEWER_DEFAULTS = [(".spec.updateStrategy.rollingUpdate.maxUnavailable", 1)]
 
 
 def objects(client):
@@ -36,8 +38,8 @@ def assert_kept(before, after):
             differences.append(f"{name} is gone")
         elif old["metadata"]["uid"] != after[name]["metadata"]["uid"]:
             differences.append(f"{name} has another uid")
-        elif is_a_users(old) and content(old) != content(after[name]):
-            differences.append(f"{name} has changed\n  from {content(old)}\n  to   {content(after[name])}")
+        elif is_a_users(old):
+            differences += [f"{name} {change}" for change in changes(content(old), content(after[name]))]
 
     assert not differences, "\n".join(differences)
     print(f"  {len(before)} objects kept their uids, and {sum(map(is_a_users, before.values()))} their content")
@@ -49,7 +51,17 @@ def is_a_users(item):
 
 def content(item):
     metadata = {name: value for name, value in item["metadata"].items() if name != "resourceVersion"}
-    return json.dumps(item | {"metadata": metadata, "status": None}, sort_keys=True)
+    fields = leaves(item | {"metadata": metadata, "status": None})
+    return dict(field for field in fields if field not in NEWER_DEFAULTS)
+
+
+def leaves(value, path=""):
+    """Yields the path and the value of each field that has no fields of its own."""
+    if value and isinstance(value, dict | list):
+        for name, child in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from leaves(child, f"{path}.{name}")
+    else:
+        yield path, value
 
 
 def containers(site):
@@ -76,6 +88,9 @@ def readiness(client):
 
 
 def assert_same(what, before, after):
+    assert before == after, "\n".join([f"{what} changed:", *changes(before, after)])
+
+
+def changes(before, after):
     pairs = {name: (before.get(name, "absent"), after.get(name, "absent")) for name in before | after}
-    changes = [f"{name}: {old} became {new}" for name, (old, new) in pairs.items() if old != new]
-    assert not changes, "\n".join([f"{what} changed:", *changes])
+    return [f"{name}: {old} became {new}" for name, (old, new) in pairs.items() if old != new]

@@ -157,8 +157,9 @@ def stop_static_pods(machine, names):
     wait_for(f"the end of {names}", lambda: not machine.succeeds(f"grep -qsx {patterns} /proc/[0-9]*/comm"))
 
 
-def start_static_pods(machine):
-    machine.run("mv /etc/kubernetes/stopped/*.yaml /etc/kubernetes/manifests")
+def start_static_pods(machine, names):
+    for name in names:
+        machine.run(f"mv /etc/kubernetes/stopped/{name}.yaml /etc/kubernetes/manifests")
 
 
 def await_api(site, machine, service):

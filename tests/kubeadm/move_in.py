@@ -12,6 +12,12 @@ from harness import wait_for
 OUTAGE_MIN_S = 60
 CHECKSUMS = "find snapshot.db /etc/kubernetes -type f | sort | xargs sha256sum"
 REVISION = "kubectl get --raw /api/v1/namespaces?limit=1 | grep -o 'resourceVersion\":\"[0-9]*' | head -1 | tr -dc 0-9"
+# Clients have seen Kontiki's revisions, which come from the clock. On etcd's old data, their watches would hang.
+RESTORE_ETCD = """
+mv /var/lib/etcd /var/lib/etcd.old
+etcdutl snapshot restore snapshot.db --data-dir /var/lib/etcd --bump-revision $(date +%s)00000 --mark-compacted \
+    --name {name} --initial-cluster {name}=https://{address}:2380 --initial-advertise-peer-urls https://{address}:2380
+"""
 
 
 def replace_control_plane(site):
@@ -56,7 +62,8 @@ def go_back(site):
 
     with load.steady(site):
         first.stop("kontiki")
-        kubeadm.start_static_pods(first)
+        first.run(RESTORE_ETCD.format(name=first.name, address=first.address))
+        kubeadm.start_static_pods(first, ["etcd", *kubeadm.CONTROL_PLANE])
         client.eventually("kubectl get --raw /readyz")
         await_kubelets(client)
         shop.pods_start(site)

@@ -2,6 +2,7 @@
 
 import inventory
 import kubeadm
+import load
 import shop
 
 SERVING_CERTIFICATE = """
@@ -15,23 +16,20 @@ OWN_FLAGS = [
 
 
 def serve_export(site):
-    """etcd and kube-apiserver serve the same objects from `kontiki backup export`, to the same credentials."""
+    """Kubernetes serves the same objects from `kontiki backup export`, to the same credentials, and replaces no pod."""
     client, first = site.client, site.first
     client.run("kubectl create secret generic newer --from-literal 'origin=written by Kontiki'")
     client.run("kubectl create token clerk --duration 1h >newer.token")
-    objects = inventory.objects(client)
+    objects = {name: item for name, item in inventory.objects(client).items() if not is_built_in(item)}
 
-    first.run("kontiki backup save last.backup")
-    for server in [first, site.second, site.third]:
-        server.stop("kontiki")
-    instructions = first.run("kontiki backup export last.backup --out export | tee export.log")
-    restore, flags = parse(instructions)
+    with load.steady(site):
+        first.run("kontiki backup save last.backup")
+        for server in [first, site.second, site.third]:
+            server.stop("kontiki")
+        first.run("kontiki backup export last.backup --out export >export.log")
 
-    first.run(f"{restore} --data-dir exported.etcd")
-    first.start("etcd", "exec etcd --data-dir exported.etcd")
-    first.run(SERVING_CERTIFICATE)
-    first.start("kube-apiserver", f"exec kube-apiserver {' '.join(flags + OWN_FLAGS)}")
-    kubeadm.await_api(site, first, "kube-apiserver")
+        start_kubernetes(site, *parse(first.run("cat export.log")))
+        shop.pods_start(site)
 
     inventory.assert_kept(objects, inventory.objects(client))
     shop.old_tokens_work(client)
@@ -41,6 +39,23 @@ def serve_export(site):
 
     stored = first.run("etcdctl get /registry/secrets/shop/newer --print-value-only | head -c 8")
     assert stored == "k8s:enc:", f"the export has a Secret as {stored!r}"
+
+
+def start_kubernetes(site, restore, flags):
+    first = site.first
+    first.run(f"{restore} --data-dir exported.etcd")
+    first.start("etcd", "exec etcd --data-dir exported.etcd")
+
+    first.run(SERVING_CERTIFICATE)
+    first.start("kube-apiserver", f"exec kube-apiserver {' '.join(flags + OWN_FLAGS)}")
+    kubeadm.await_api(site, first, "kube-apiserver")
+    kubeadm.start_static_pods(first, ["kube-controller-manager", "kube-scheduler"])
+
+
+def is_built_in(item):
+    """kube-apiserver deletes APIServices and FlowSchemas that are marked as its own, if its release lacks them."""
+    marks = item["metadata"].get("labels", {}) | item["metadata"].get("annotations", {})
+    return "kube-aggregator.kubernetes.io/automanaged" in marks or "apf.kubernetes.io/autoupdate-spec" in marks
 
 
 def parse(instructions):

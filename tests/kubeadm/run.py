@@ -35,6 +35,8 @@ STAGES = {
     "agent": afterwards.become_agent,
     "move-out": move_out.serve_export,
 }
+# Their ends are printed after a failure.
+LOGS = ["kubelet", "import", "kontiki", "kube-apiserver"]
 
 
 def main():
@@ -63,7 +65,9 @@ def main():
             site.boot(keep=bool(options.keep))
         run(site, options.program.resolve(), options.stage or usual)
     except Exception:
-        print_logs(sorted(site.scratch.glob("*/*.log")))
+        for machine in site.machines:
+            print(f"=== {machine.name}")
+            print_logs(log for name in LOGS for log in machine.home.glob(f"{name}.log"))
         raise
     finally:
         if not options.keep:
