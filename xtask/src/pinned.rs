@@ -98,14 +98,14 @@ pub const ETCD_3_5: Release = Release {
             name: "etcd.3.5",
         },
         Pinned {
-            package: "etcd-client",
-            file: "etcdctl",
-            name: "etcdctl.3.5",
+            package: "etcd-server",
+            file: "etcdutl",
+            name: "etcdutl.3.5",
         },
         Pinned {
             package: "etcd-client",
-            file: "etcdutl",
-            name: "etcdutl.3.5",
+            file: "etcdctl",
+            name: "etcdctl.3.5",
         },
     ],
 };
