@@ -236,7 +236,9 @@ pub fn patch(
 }
 
 /// Counts that clients expect even if they are zero.
-const ALWAYS_PRESENT: [&str; 10] = [
+const ALWAYS_PRESENT: [&str; 11] = [
+    // To remove a stored 0 counts as decrementing it, which is refused.
+    "collisionCount",
     "replicas",
     "terminatingReplicas",
     "currentNumberScheduled",
@@ -327,4 +329,19 @@ pub fn seconds_after(start: Timestamp, seconds: i64) -> Timestamp {
     start
         .checked_add(SignedDuration::from_secs(seconds.max(0)))
         .unwrap_or(Timestamp::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_collision_count_of_zero_stays_in_a_status() {
+        let stored = json!({"collisionCount": 0, "readyReplicas": 1});
+        let patch = status_patch(&stored, json!({"collisionCount": 0, "readyReplicas": 0}));
+        assert_eq!(
+            patch,
+            Some(json!({"collisionCount": 0, "readyReplicas": null}))
+        );
+    }
 }
