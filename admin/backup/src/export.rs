@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::BufWriter;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -130,13 +129,14 @@ fn read_keyring(keys: &Keys) -> Result<Keyring> {
 fn write_snapshot(input: &Input<'_>, keyring: &Keyring, path: &Path) -> Result<Found> {
     let db = Db::open(&*input.snapshot)?;
     let file = File::options()
+        .read(true)
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(path)?;
 
     let mut found = Found::default();
-    LiveKeys::of(&db)?.rewrite::<anyhow::Error>(&mut BufWriter::new(&file), &mut |kv| {
+    LiveKeys::of(&db)?.rewrite::<anyhow::Error>(&file, &mut |kv| {
         if kv.key == SETTINGS {
             found.settings = serde_json::from_slice(&kv.value).context(SETTINGS)?;
         }
@@ -162,6 +162,8 @@ fn instructions(out: &Path, found: &Found, keyring: &Keyring) -> String {
         "--authorization-mode=Node,RBAC".to_owned(),
         format!("--client-ca-file={out}/pki/ca.crt"),
         "--enable-admission-plugins=NodeRestriction".to_owned(),
+        "--enable-bootstrap-token-auth=true".to_owned(),
+        "--kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname".to_owned(),
         format!("--service-account-key-file={out}/pki/sa.pub"),
         format!("--service-account-signing-key-file={out}/pki/sa.key"),
     ];
@@ -184,7 +186,8 @@ fn instructions(out: &Path, found: &Found, keyring: &Keyring) -> String {
     let mut text = format!(
         "Restore it for etcd, so that no client's revision is reused:\n  \
          etcdutl snapshot restore {out}/{SNAPSHOT} --bump-revision 1000000000 --mark-compacted\n\
-         Give kube-apiserver a certificate from the CA, and these flags:\n"
+         Replace the agents with kubelets: kube-apiserver refuses what their built-in parts read.\n\
+         Give kube-apiserver certificates from the CA, also for kubelets, and these flags:\n"
     );
     for flag in api_server {
         text += &format!("  {}\n", escaped(&flag));

@@ -15,7 +15,7 @@ mod report;
 mod survey;
 
 use std::fs::{self, File};
-use std::io::{BufWriter, ErrorKind};
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,8 +26,8 @@ use kontiki_admin::layout::{PEER_PORT, SERVER_DIR};
 use kontiki_admin::{local, machine, net};
 use kontiki_control::storage::encryption;
 use kontiki_data_dir::{durable, format};
-use kontiki_store::bolt::Db;
 use kontiki_store::bolt::rewrite::LiveKeys;
+use kontiki_store::bolt::{Db, trailer};
 use kontiki_store::member::Peer;
 
 use self::flags::Settings;
@@ -89,9 +89,12 @@ impl Options {
             !file::is_backup(&source),
             "{name} is a backup of Kontiki: use `kontiki backup restore`"
         );
-        file::verify_snapshot(&source).with_context(|| {
-            format!("{name} is truncated, damaged, or not from `etcdctl snapshot save`")
-        })?;
+        ensure!(
+            trailer::is_present(source.metadata()?.len()),
+            "{name} is truncated, or not from `etcdctl snapshot save`"
+        );
+        file::verify_snapshot(&source)
+            .with_context(|| format!("{name} is truncated or damaged"))?;
 
         let db = Db::open(&source)?;
         let live = LiveKeys::of(&db)?;
@@ -113,6 +116,7 @@ impl Options {
         self.install(&plan, &live)?;
         println!("Imported. Stop the old control plane and its etcd if they still run. Then start");
         println!("`kontiki server`, such as with `systemctl enable --now kontiki-server`.");
+        println!("Keep the snapshot: going back restores it, as docs/guide/move.md describes.");
         Ok(())
     }
 
@@ -249,12 +253,11 @@ fn convert(live: &LiveKeys<'_, File>, converter: &Converter, data_dir: &Path) ->
     let converted = tempfile::tempfile_in(data_dir)
         .with_context(|| format!("cannot write to {}", data_dir.display()))?;
 
-    // Each key is converted twice.
-    let mut steps = 0;
+    let mut done = 0;
     let mut progress = Progress::shown();
-    let written = live.rewrite(&mut BufWriter::new(&converted), &mut |kv| {
-        steps += 1;
-        progress.count("Converted", steps / 2, live.count());
+    let written = live.rewrite(&converted, &mut |kv| {
+        done += 1;
+        progress.count("Converted", done, live.count());
         converter.convert(kv)
     });
     written.with_context(|| format!("cannot convert the snapshot in {}", data_dir.display()))?;

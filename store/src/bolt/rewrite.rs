@@ -5,15 +5,16 @@
 //! Only the keys are held in memory.
 
 use std::collections::HashMap;
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::FileExt as _;
 
 use bytes::Bytes;
 use kontiki_api::mvccpb::KeyValue;
 use prost::Message as _;
-use sha2::{Digest as _, Sha256};
 
 use super::schema::{self, FINISHED_COMPACTION, KEY, META, Pair, SCHEDULED_COMPACTION};
-use super::{BoltError, Bucket, Db, Source, Value, Writer};
+use super::{BoltError, Bucket, Db, Source, Value, Writer, trailer};
 use crate::engine::Step;
 use crate::mvcc::record::{Kind, Stamp};
 
@@ -91,26 +92,21 @@ impl<'a, S: Source + ?Sized> LiveKeys<'a, S> {
         })
     }
 
-    /// Writes a snapshot with its checksum. `edit` is called twice for each key (see
-    /// [`super::writer`]), and must return the same sizes both times.
+    /// Writes a snapshot with its checksum into an empty file, which is also open for reading.
     ///
     /// # Errors
-    /// When the file is damaged, or `sink` or `edit` fails.
+    /// When the original is damaged, or writing or `edit` fails.
     pub fn rewrite<E: From<BoltError>>(
         &self,
-        sink: &mut dyn Write,
+        file: &File,
         edit: &mut Edit<'_, E>,
     ) -> Result<(), E> {
-        let mut measuring = Writer::measuring(io::sink());
-        self.fill(&mut measuring, edit)?;
-        let (layout, _) = measuring.finish().map_err(BoltError::Io)?;
-
-        let summing = Summing(sink, Sha256::new());
-        let mut writer = Writer::writing(summing, layout).map_err(BoltError::Io)?;
+        let mut writer = Writer::seeking(file).map_err(BoltError::Io)?;
         self.fill(&mut writer, edit)?;
-        let (_, Summing(sink, sum)) = writer.finish().map_err(BoltError::Io)?;
-        let written = sink.write_all(&sum.finalize()).and_then(|()| sink.flush());
-        Ok(written.map_err(BoltError::Io)?)
+        let size = writer.finish_file().map_err(BoltError::Io)?.size();
+
+        let sum = trailer::sum(file)?;
+        Ok(file.write_all_at(&sum, size).map_err(BoltError::Io)?)
     }
 
     fn fill<W: Write, E: From<BoltError>>(
@@ -220,23 +216,9 @@ fn wrong_record(what: impl std::fmt::Display) -> BoltError {
     }
 }
 
-struct Summing<'a>(&'a mut dyn Write, Sha256);
-
-impl Write for Summing<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let length = self.0.write(bytes)?;
-        self.1.update(&bytes[..length]);
-        Ok(length)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::{status, trailer};
+    use super::super::status;
     use super::*;
 
     /// One change per revision, from 2 on. `None` deletes.
@@ -275,16 +257,16 @@ mod tests {
         ]);
         let db = Db::open(&original[..]).unwrap();
 
-        let mut copy = Vec::new();
+        let copy = tempfile::tempfile().unwrap();
         let mut edit = |kv: KeyValue| {
             let value = kv.value.to_ascii_uppercase().into();
             Ok::<_, BoltError>((kv.key != "dropped").then_some(KeyValue { value, ..kv }))
         };
         let live = LiveKeys::of(&db).unwrap();
-        live.rewrite(&mut copy, &mut edit).unwrap();
+        live.rewrite(&copy, &mut edit).unwrap();
 
-        trailer::verify(&copy[..]).unwrap();
-        let db = Db::open(&copy[..]).unwrap();
+        trailer::verify(&copy).unwrap();
+        let db = Db::open(&copy).unwrap();
         let mut found = Vec::new();
         let live = LiveKeys::of(&db).unwrap();
         live.for_each::<BoltError>(&mut |kv| {

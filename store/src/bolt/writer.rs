@@ -3,12 +3,13 @@
 //! The tree is built bottom-up: a full leaf is written at once and adds its first key to the branch
 //! above, which is written when it is full, and so on. Only the two meta pages at the front depend
 //! on the end of the file. Therefore it is generated twice, with the same input: first into a sink,
-//! to determine the [`Layout`], and then for real.
+//! to determine the [`Layout`], and then for real. Into a file, one pass does.
 //!
 //! bbolt can continue to modify the file: branches never have a single child (its rebalancing
 //! relies on that), small buckets are inline, and there are no free pages.
 
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::{self, BufWriter, Seek as _, SeekFrom, Write};
 
 use super::format::{
     BRANCH, BUCKET, BUCKET_HEADER, ELEMENT, FREELIST, LEAF, META, Meta, PAGE_HEADER, PAGE_SIZE,
@@ -203,6 +204,22 @@ impl<W: Write> Writer<W> {
             "both passes must write the same keys"
         );
         Ok((layout, self.pages.sink))
+    }
+}
+
+impl<'a> Writer<BufWriter<&'a File>> {
+    /// Starts a single pass, which leaves room for the pages at the front.
+    pub(super) fn seeking(mut file: &'a File) -> io::Result<Self> {
+        file.seek(SeekFrom::Start(FIRST_PAGE * PAGE_SIZE as u64))?;
+        Ok(Self::start(BufWriter::new(file), None))
+    }
+
+    /// Completes that pass, and writes those pages.
+    pub(super) fn finish_file(self) -> io::Result<Layout> {
+        let (layout, mut sink) = self.finish()?;
+        sink.rewind()?;
+        Self::writing(sink, layout)?.pages.sink.flush()?;
+        Ok(layout)
     }
 }
 

@@ -99,6 +99,7 @@ pub(super) fn translate(control_plane: &ControlPlane, report: &mut Report) -> Re
     // kubeadm's kubelets sign their own serving certificates, and nobody verifies them.
     if api_server.flag("kubelet-certificate-authority").is_none() {
         settings.set("kubelet-insecure-tls", true);
+        report.differs("Kubelets stay unverified, until you remove kubelet-insecure-tls.");
     }
 
     authorization(api_server, report);
