@@ -4,10 +4,11 @@
 //! protocols in the program. All three are boxed here, at the cost of two allocations per request.
 
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::header::CONTENT_LENGTH;
+use http::{Method, Request, Response, Version};
 use http_body::Body;
 use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -47,9 +48,15 @@ impl Connection {
         S::Error: Into<BoxError>,
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let service = BoxService(Box::new(move |request| {
+        let service = BoxService(Box::new(move |request: Request<Incoming>| {
+            // hyper leaves out the content of an answer to HEAD only in HTTP/1.
+            let omits_content =
+                request.method() == Method::HEAD && request.version() == Version::HTTP_2;
             let call = service.call(request);
-            Box::pin(BoxingBody { call })
+            Box::pin(BoxingBody {
+                call,
+                omits_content,
+            })
         }));
         Self::boxed(builder, Box::new(stream), service)
     }
@@ -121,6 +128,7 @@ pin_project! {
     struct BoxingBody<F> {
         #[pin]
         call: F,
+        omits_content: bool,
     }
 }
 
@@ -133,7 +141,53 @@ where
     type Output = Result<BoxResponse, BoxError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let polled = self.project().call.poll(context).map_err(Into::into);
-        polled.map_ok(|response| response.map(|body| body.map_err(Into::into).boxed_unsync()))
+        let this = self.project();
+        let response = ready!(this.call.poll(context)).map_err(Into::into)?;
+        let response = response.map(|body| body.map_err(Into::into).boxed_unsync());
+
+        Poll::Ready(Ok(match this.omits_content {
+            true => without_content(response),
+            false => response,
+        }))
+    }
+}
+
+fn without_content(mut response: BoxResponse) -> BoxResponse {
+    let body = std::mem::take(response.body_mut());
+    if let Some(length @ 1..) = body.size_hint().exact() {
+        let header = response.headers_mut().entry(CONTENT_LENGTH);
+        header.or_insert(length.into());
+    }
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use http_body_util::{Empty, Full};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_answer_to_head_has_a_length_but_no_content_in_http_2() {
+        let (near, far) = tokio::io::duplex(4096);
+        let answer = |_| async { Ok::<_, Infallible>(Response::new(Full::new(Bytes::from("ok")))) };
+        let builder = auto::Builder::new(TokioExecutor::new());
+        let server = Connection::new(&builder, far, hyper::service::service_fn(answer));
+        let handshake =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
+        let (mut sender, client) = handshake.await.unwrap();
+
+        let exchange = async {
+            let request = Request::head("http://a/").body(Empty::<Bytes>::new());
+            let response = sender.send_request(request.unwrap()).await.unwrap();
+            assert_eq!(response.headers()[CONTENT_LENGTH], "2");
+            assert_eq!(response.collect().await.unwrap().to_bytes(), "");
+        };
+        tokio::select! {
+            () = exchange => {}
+            _ = async { tokio::join!(server, client) } => panic!("the connection has ended"),
+        }
     }
 }
