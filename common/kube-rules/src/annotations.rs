@@ -19,7 +19,11 @@ pub const VOLUME_DIRECTORY: &str = "kontiki/volume-directory";
 /// drops them.
 pub const LINK: &str = "kontiki/link";
 /// On a pod: when the scheduler learned of it and when it chose a node, separated by a space. Other
-/// timestamps in the API have only whole seconds.
+/// timestamps in the API have only whole seconds. Tools such as OpenTofu take an annotation outside
+/// of `kubernetes.io` for drift.
+pub const SCHEDULER_TIMELINE: &str = "kontiki.scheduler.kubernetes.io/timeline";
+/// The name of [`SCHEDULER_TIMELINE`] in release 0.4.0, and the parameter of `pods/log` that asks
+/// for a pod's timeline.
 pub const TIMELINE: &str = "kontiki/timeline";
 /// On a Node: its public key for WireGuard, in base64.
 pub const WIREGUARD_KEY: &str = "kontiki/wireguard-key";

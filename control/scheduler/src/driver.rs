@@ -22,7 +22,7 @@ use kontiki_informers::request::{JSON, MERGE_PATCH, request, send};
 use kontiki_informers::resource::{Key, Resource, Target};
 use kontiki_informers::watched::Watched;
 use kontiki_informers::{object, pods, volumes};
-use kontiki_rules::annotations::TIMELINE;
+use kontiki_rules::annotations::SCHEDULER_TIMELINE;
 use kontiki_rules::events::EventRecord;
 use kube::Client;
 use rand::Rng;
@@ -406,7 +406,7 @@ impl Driver {
 
         let now = self.clock.now();
         let added_at = self.queue.added_at(&pod.key()).unwrap_or(now);
-        let annotations = json!({TIMELINE: format!("{added_at:.6} {now:.6}")});
+        let annotations = json!({SCHEDULER_TIMELINE: format!("{added_at:.6} {now:.6}")});
         let client = self.client.clone();
         let clock = self.clock;
         let attempt = self.queue.attempt(&pod.key());

@@ -3,16 +3,17 @@
 //! A field that is in only one of them was added or removed. Objects are compared field by field,
 //! and lists as a whole. Unlike a merge patch, this keeps `null`, and reads in both directions.
 
-use kontiki_rules::annotations::TIMELINE;
+use kontiki_rules::annotations::{SCHEDULER_TIMELINE, TIMELINE};
 use kontiki_schema::apply::LAST_APPLIED;
 use serde_json::{Map, Value};
 
 use crate::secrets;
 
 /// The control plane keeps these up to date, as they do a status.
-pub(crate) const DERIVED_ANNOTATIONS: [&str; 3] = [
+pub(crate) const DERIVED_ANNOTATIONS: [&str; 4] = [
     "deployment.kubernetes.io/revision",
     "deprecated.daemonset.template.generation",
+    SCHEDULER_TIMELINE,
     TIMELINE,
 ];
 

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_rules::annotations::TIMELINE;
+use kontiki_rules::annotations::{SCHEDULER_TIMELINE, TIMELINE};
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
@@ -17,9 +17,10 @@ pub struct Timeline(pub Vec<(String, Timestamp)>);
 impl Timeline {
     /// The stages before the pod reached its node, by the scheduler's clock.
     pub fn of(pod: &Pod) -> Self {
-        let times = pod
-            .annotations()
-            .get(TIMELINE)
+        let annotations = pod.annotations();
+        let times = annotations
+            .get(SCHEDULER_TIMELINE)
+            .or(annotations.get(TIMELINE))
             .into_iter()
             .flat_map(|text| text.split(' '));
         let stages = ["saved", "scheduled"].map(str::to_owned).into_iter();
