@@ -45,8 +45,8 @@ use crate::network::host::driver::Obstacle;
 use crate::network::routes::driver::{Outcome, has_bad_link, published_link, wireguard_key};
 use crate::network::routes::{LINK, WIREGUARD_KEY};
 use crate::pod::admission::{self, forbidden_sysctl};
+use crate::pod::driver::handlers;
 use crate::pod::driver::pods::OwnNode;
-use crate::pod::driver::sandbox::runtime_handlers;
 use crate::pod::driver::static_pods;
 use crate::spec::resources::Allocatable;
 use crate::spec::{apparmor, huge_pages};
@@ -465,7 +465,7 @@ impl NodeReporter {
             features: Some(NodeFeatures {
                 supplemental_groups_policy: Some(true),
             }),
-            runtime_handlers: Some(runtime_handlers()),
+            runtime_handlers: Some(handlers::status()),
             node_info: Some(machine::system_info(self.config.version)),
             ..NodeStatus::default()
         }

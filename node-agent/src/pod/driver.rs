@@ -6,6 +6,7 @@
 pub(crate) mod api;
 pub mod context;
 mod grpc_probe;
+pub(crate) mod handlers;
 mod handover;
 pub(crate) mod hooks;
 pub(crate) mod http_probe;

@@ -25,8 +25,8 @@ fn the_same_pod_runs_under_each_runtime() {
     for handler in ["kontiki", "runc", "crun"] {
         check(&node, handler);
     }
-    let refusals = || node.kubectl("get events | grep -o 'youki, not runsc' | uniq");
-    await_eq(refusals, "youki, not runsc\n");
+    let refusals = || node.kubectl("get events | grep -o 'runsc is not installed' | uniq");
+    await_eq(refusals, "runsc is not installed\n");
     // The agent itself shows the volume there.
     assert_eq!(
         node.succeed("grep -v ' /var/lib/kubelet/pods/[^ ]*~empty-dir/v ' /proc/mounts"),

@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{
-    ContainerPort, NodeRuntimeHandler, NodeRuntimeHandlerFeatures, Pod,
-};
+use k8s_openapi::api::core::v1::{ContainerPort, Pod};
 use kontiki_rules::fencing;
 use kube::ResourceExt as _;
 
 use super::context::Context;
+use super::handlers;
 use crate::client::api_backoff::retry;
 use crate::client::pod_api::ApiFailure;
 use crate::io::{id_map, machine};
@@ -23,8 +22,6 @@ use crate::volume::claim::ClaimError;
 use crate::volume::disk::empty_dir_mode;
 
 const STICKY: u32 = 0o1000;
-const BUILT_IN: &str = "kontiki";
-const OCI_RUNTIMES: [&str; 3] = ["runc", "crun", "youki"];
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SandboxError {
@@ -40,10 +37,8 @@ pub(crate) enum SandboxError {
     Confirm(ApiFailure),
     #[error("RuntimeClass {0:?}: {1}")]
     Class(String, ApiFailure),
-    #[error("RuntimeClass {0:?}: {1} is not installed on this node")]
+    #[error("RuntimeClass {0:?}: {1} is not installed on this node; link its program into {dir}", dir = handlers::DIRECTORY)]
     NotInstalled(String, String),
-    #[error("RuntimeClass {0:?}: the handler must be kontiki, runc, crun or youki, not {1}")]
-    Handler(String, String),
 }
 
 /// Returns the pod's addresses.
@@ -207,38 +202,13 @@ async fn oci_runtime(context: &Context, pod: &Pod) -> Result<Option<PathBuf>, Sa
         .await
         .map_err(|error| SandboxError::Class(class.to_owned(), error))?;
 
-    match handler.as_str() {
-        BUILT_IN => Ok(None),
-        name if OCI_RUNTIMES.contains(&name) => find_program(name)
-            .map(Some)
-            .ok_or_else(|| SandboxError::NotInstalled(class.to_owned(), name.to_owned())),
-        // The pod may count on stronger isolation than it would get.
-        _ => Err(SandboxError::Handler(class.to_owned(), handler)),
+    if handler == handlers::BUILT_IN {
+        return Ok(None);
     }
-}
 
-/// The handlers that work on this node. The empty name is the default.
-pub(crate) fn runtime_handlers() -> Vec<NodeRuntimeHandler> {
-    let handler = |name: &str, user_namespaces| NodeRuntimeHandler {
-        name: Some(name.to_owned()),
-        features: Some(NodeRuntimeHandlerFeatures {
-            recursive_read_only_mounts: Some(true),
-            user_namespaces: Some(user_namespaces),
-        }),
-    };
-
-    let built_in = ["", BUILT_IN].map(|name| handler(name, machine::has_user_namespaces()));
-    let installed = OCI_RUNTIMES
-        .into_iter()
-        .filter(|name| find_program(name).is_some());
-    built_in
-        .into_iter()
-        .chain(installed.map(|name| handler(name, false)))
-        .collect()
-}
-
-fn find_program(name: &str) -> Option<PathBuf> {
-    std::env::split_paths(&std::env::var_os("PATH")?)
-        .map(|dir| dir.join(name))
-        .find(|program| program.is_file())
+    // No other runtime stands in: the pod may count on stronger isolation than it would get.
+    let program = handlers::installed().remove(&handler);
+    program
+        .map(Some)
+        .ok_or_else(|| SandboxError::NotInstalled(class.to_owned(), handler))
 }
