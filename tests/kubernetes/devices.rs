@@ -154,6 +154,7 @@ containerEdits:
       bundle=$(sed 's/.*"bundle":"\([^"]*\)".*/\1/')
       root=$(sed 's/.*"path":"\([^"]*\)".*/\1/' $bundle/config.json)
       test -s $root/opt/library.1 && ln -s library.1 $root/opt/library
+      busybox mount --bind /run/library $root/proc/version
 "#;
 
 #[test]
@@ -171,7 +172,16 @@ fn a_cdi_device_brings_its_nodes_mounts_variables_and_hooks() {
     let _plugin = Plugin::start(&sockets, dir.path(), &[("cdi", "Healthy")]);
 
     let fields = json!({"resources": {"limits": {RESOURCE: 1}}, "env": [{"name": "WIDGETS", "value": "all"}]});
-    let reporting = like_a_kubelet::container("c", &format!("{REPORT}; id -G"), fields);
+    let script = format!("{REPORT}; id -G; cat /proc/version");
+    let reporting = like_a_kubelet::container("c", &script, fields);
     like_a_kubelet::run_pod(&node, json!({"containers": [reporting]}));
-    await_eq(|| node.kubectl("logs p"), "void library\n0 44\n");
+    await_eq(|| node.kubectl("logs p"), "void library\n0 44\nlibrary\n");
+
+    // In a user namespace, the hook's files belong to the container's root.
+    node.kubectl("delete pod p");
+    let fields = json!({"resources": {"limits": {RESOURCE: 1}}});
+    let owning =
+        like_a_kubelet::container("c", "stat -c %u:%g /opt/library; cat /proc/version", fields);
+    like_a_kubelet::run_pod(&node, json!({"containers": [owning], "hostUsers": false}));
+    await_eq(|| node.kubectl("logs p"), "0:0\nlibrary\n");
 }

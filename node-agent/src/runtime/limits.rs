@@ -103,6 +103,10 @@ pub(crate) const CNI_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// [`SHIM_REPLY_TIMEOUT`].
 pub const OCI_RUNTIME_TIMEOUT: Duration = Duration::from_secs(12);
 
+/// For all hooks of a container that have no `timeout`. The running one is then killed. Less than
+/// [`SHIM_REPLY_TIMEOUT`], because the shim answers nothing meanwhile.
+pub(crate) const HOOKS_TIMEOUT: Duration = Duration::from_secs(25);
+
 /// For loading the default AppArmor profile. The parser is then killed, and the next container
 /// tries again.
 pub(super) const APPARMOR_PARSER_TIMEOUT: Duration = Duration::from_secs(30);

@@ -30,7 +30,7 @@ pub(super) use packet::bind_packet_socket;
 pub(super) use process::{
     Child, SingleThreaded, StringVector, clone_sibling, clone3, close_all_but, execve, fork,
     ignore_ended_children, join_new_session_keyring, kill_group, kill_pid, peek_ended_child,
-    reset_signals, signal_pidfd, take_stdin, watch_pidfd, watch_terminal,
+    reset_signals, run_as_with_capabilities, signal_pidfd, take_stdin, watch_pidfd, watch_terminal,
 };
 pub(super) use socket::{attach_socket_filter, receive_descriptors};
 pub(super) use trace::{SYSCALL_STOP, interrupt_tracee, resume_until_syscall, seize};

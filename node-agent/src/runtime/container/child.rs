@@ -174,7 +174,9 @@ pub(super) fn at<T>(
 
 fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcome<Infallible> {
     at(Step::Release, 0, wait_for_release(&ends.release))?;
-    at(Step::CgroupNamespace, 0, sys::unshare_cgroup())?;
+    if prepared.has_cgroup_namespace {
+        at(Step::CgroupNamespace, 0, sys::unshare_cgroup())?;
+    }
 
     // Device nodes and directories need the exact modes passed.
     rustix::process::umask(Mode::empty());
@@ -211,11 +213,11 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
         at(Step::Dev, 0, devices.attach(root, name, target))?;
     }
 
-    // The shim runs the hooks meanwhile.
-    if let Some(mounted) = &ends.mounted {
-        at(Step::Release, 1, rustix::io::write(mounted, &[1]))?;
-        at(Step::Release, 2, wait_for_release(&ends.release))?;
-    }
+    let hooked = ends.mounted.as_ref();
+    let hooked = hooked
+        .map(|mounted| wait_for_hooks(mounted, &ends.release))
+        .transpose()?;
+    let root = hooked.as_ref().map_or(root, OwnedFd::as_fd);
 
     for (index, target) in prepared.masked.iter().enumerate() {
         at(Step::Mask, index, mask(root, target))?;
@@ -225,7 +227,7 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
     }
 
     at(Step::Cwd, 0, make_cwd(root, prepared, plan))?;
-    at(Step::Pivot, 0, pivot(prepared))?;
+    at(Step::Pivot, 0, pivot(root, prepared))?;
 
     at(Step::Stdio, 0, rustix::process::setsid())?;
     at(Step::Stdio, 0, take_stdio(&ends.streams, Some(null)))?;
@@ -238,6 +240,14 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
 
     drop_privileges(plan, &prepared.process)?;
     Err(exec(&prepared.process))
+}
+
+/// The shim runs the hooks meanwhile. Returns the root as they have left it, which the shim has
+/// mounted on the first one.
+fn wait_for_hooks(mounted: &OwnedFd, release: &OwnedFd) -> Outcome<OwnedFd> {
+    at(Step::Release, 1, rustix::io::write(mounted, &[1]))?;
+    at(Step::Release, 2, wait_for_release(release))?;
+    at(Step::Root, 0, open_directory(PodMounts::ROOT))
 }
 
 pub(super) fn wait_for_release(release: &OwnedFd) -> Result<(), Errno> {
@@ -275,12 +285,12 @@ fn make_cwd(root: BorrowedFd<'_>, prepared: &Prepared, plan: &ContainerPlan) -> 
     Ok(())
 }
 
-fn pivot(prepared: &Prepared) -> io::Result<()> {
+fn pivot(root: BorrowedFd<'_>, prepared: &Prepared) -> io::Result<()> {
     if prepared.root_read_only {
-        set_mount_attributes(prepared.root.as_fd(), MountAttributes::READ_ONLY)?;
+        set_mount_attributes(root, MountAttributes::READ_ONLY)?;
     }
 
-    rustix::process::fchdir(&prepared.root)?;
+    rustix::process::fchdir(root)?;
     // Stacks the old root on the new one and unmounts it, so the image needs no directory for it.
     rustix::process::pivot_root(c".", c".")?;
     unmount(c".", UnmountFlags::DETACH)?;

@@ -131,7 +131,17 @@ pub(super) fn attach_volume(root: BorrowedFd<'_>, mount: &PreparedMount) -> Resu
     {
         return attach(&mount.tree, target);
     }
+    if mount.target.relative().as_os_str() == "proc" && is_root_of_procfs(&mount.tree)? {
+        return attach(&mount.tree, target);
+    }
     attach_outside_proc(&mount.tree, target)
+}
+
+/// Such as the node's `/proc`, which fakes nothing. A directory inside of one could.
+fn is_root_of_procfs(tree: &OwnedFd) -> Result<bool, Errno> {
+    const PROC_ROOT_INODE: u64 = 1;
+    Ok(rustix::fs::fstatfs(tree)?.f_type == PROC_SUPER_MAGIC
+        && rustix::fs::fstat(tree)?.st_ino == PROC_ROOT_INODE)
 }
 
 pub(super) fn attach_outside_proc(tree: &OwnedFd, target: OwnedFd) -> Result<(), Errno> {

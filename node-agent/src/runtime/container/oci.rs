@@ -178,6 +178,9 @@ pub(super) fn run(command: &mut Command, streams: &Streams, timeout: Duration) -
     )? == 0
     {
         child.kill()?;
+        child.wait()?;
+        let message = format!("it was killed after {:.0} s", timeout.as_secs_f64());
+        return Err(io::Error::new(io::ErrorKind::TimedOut, message));
     }
 
     let status = child.wait()?;

@@ -17,6 +17,7 @@ use super::pod_mounts::PodMounts;
 use super::users::UserNamespace;
 use super::volumes::{PreparedMount, cgroup_mounts, clone_tree, mounts};
 use super::{Launch, overlay, seccomp, user};
+use crate::io::id_map::is_rootless;
 use crate::io::id_map::{self, IdMap};
 use crate::runtime::error::{Stage, StartError};
 use crate::runtime::plan::{AppArmor, ContainerPlan};
@@ -39,6 +40,9 @@ pub(super) struct Prepared {
     pub(super) device_targets: Vec<(CString, Target)>,
     /// Whether the node has cgroup v2 only.
     pub(super) is_unified: bool,
+    /// As with containerd, a privileged container has none, so that it can look up the cgroups of
+    /// the node's processes. Inside a user namespace, cgroupfs cannot be mounted without one.
+    pub(super) has_cgroup_namespace: bool,
     pub(super) mounts: Vec<PreparedMount>,
     pub(super) masked: Vec<Target>,
     pub(super) read_only: Vec<Target>,
@@ -102,6 +106,7 @@ pub(super) fn prepare(
             .map(|(index, device)| Ok((node_name(index), target(&device.path)?)))
             .collect::<Result<_, StartError>>()?,
         is_unified: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
+        has_cgroup_namespace: !plan.privileged || users.is_some() || is_rootless(),
         mounts: cgroups
             .into_iter()
             .chain(mounts(plan, pod_mounts, is_nodev)?)

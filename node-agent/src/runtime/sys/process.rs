@@ -5,9 +5,13 @@
 use std::ffi::{CStr, CString, c_char, c_int, c_long};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+
+use rustix::thread;
 
 use super::check;
 
@@ -285,4 +289,30 @@ pub(in crate::runtime) fn take_stdin() -> io::Result<OwnedFd> {
     // SAFETY: descriptor 0 stays open; it is only borrowed to be duplicated.
     let stdin = unsafe { BorrowedFd::borrow_raw(0) };
     Ok(rustix::io::fcntl_dupfd_cloexec(stdin.as_fd(), 3)?)
+}
+
+/// Lets `command` run with `id` as its user and group, and with the capabilities of the caller.
+pub(in crate::runtime) fn run_as_with_capabilities(command: &mut Command, id: u32) {
+    let switch = move || {
+        let (uid, gid) = (thread::Uid::from_raw(id), thread::Gid::from_raw(id));
+        let mut sets = thread::capabilities(None)?;
+        thread::set_keep_capabilities(true)?;
+        thread::set_thread_res_gid(gid, gid, gid)?;
+        thread::set_thread_res_uid(uid, uid, uid)?;
+
+        // Only ambient capabilities outlast the `execve` of a user other than root.
+        sets.inheritable = sets.permitted;
+        thread::set_capabilities(None, sets)?;
+        for capability in sets
+            .permitted
+            .iter_names()
+            .map(|(_, capability)| capability)
+        {
+            thread::configure_capability_in_ambient_set(capability, true)?;
+        }
+        Ok(())
+    };
+
+    // SAFETY: the closure only makes system calls, which is sound between `fork` and `execve`.
+    unsafe { command.pre_exec(switch) };
 }
