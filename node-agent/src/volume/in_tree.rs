@@ -1,4 +1,5 @@
-//! The volumes that a kubelet mounts without a CSI driver: `iscsi`, `fc` and `flexVolume`.
+//! The volumes that a kubelet mounts without a CSI driver: `iscsi`, `fc`, `flexVolume`, and a
+//! `local` one whose path is a disk.
 //!
 //! [`super::csi`] records and attaches them like any other, and calls this module in place of a
 //! driver. A disk is staged once for the node, and bind-mounted for each pod. Every step is
@@ -67,6 +68,7 @@ pub(super) enum Plugin {
     Iscsi(iscsi::Lun),
     Fc(fc::Lun),
     Flex(flex::Driver),
+    Local(PathBuf),
 }
 
 /// One pod's use of a volume.
@@ -90,6 +92,7 @@ impl Plugin {
         Ok(match &volume.kind {
             Kind::Iscsi(source) => Self::Iscsi(iscsi::Lun::new(source)?),
             Kind::Fc(source) => Self::Fc(fc::Lun::new(source)?),
+            Kind::Local(device) => Self::Local(device.clone()),
             Kind::Flex(driver) => {
                 Self::Flex(flex::Driver::init(driver, &volume.name, kubelet_dir, node).await?)
             }
@@ -102,6 +105,7 @@ impl Plugin {
             Self::Iscsi(_) => "kubernetes.io~iscsi",
             Self::Fc(_) => "kubernetes.io~fc",
             Self::Flex(driver) => driver.directory(),
+            Self::Local(_) => "kubernetes.io~local-volume",
         }
     }
 
@@ -109,13 +113,13 @@ impl Plugin {
     pub(super) fn shared_target(&self) -> Option<&str> {
         match self {
             Self::Iscsi(lun) => Some(lun.iqn()),
-            Self::Fc(_) | Self::Flex(_) => None,
+            Self::Fc(_) | Self::Flex(_) | Self::Local(_) => None,
         }
     }
 
     pub(super) fn follows_fs_group(&self) -> bool {
         match self {
-            Self::Iscsi(_) | Self::Fc(_) => true,
+            Self::Iscsi(_) | Self::Fc(_) | Self::Local(_) => true,
             Self::Flex(driver) => driver.follows_fs_group(),
         }
     }
@@ -130,7 +134,7 @@ impl Plugin {
     pub(super) fn identity(&self, volume: &InTreeVolume) -> String {
         match self {
             Self::Iscsi(lun) => lun.identity(),
-            Self::Fc(_) | Self::Flex(_) => volume.handle.clone(),
+            Self::Fc(_) | Self::Flex(_) | Self::Local(_) => volume.handle.clone(),
         }
     }
 
@@ -149,6 +153,7 @@ impl Plugin {
             Self::Iscsi(lun) => lun.connect(&request.secrets).await,
             Self::Fc(lun) => lun.connect().await,
             Self::Flex(_) => Err(InTreeError::Invalid("volumeMode Block")),
+            Self::Local(device) => Ok(device.clone()),
         }
     }
 
@@ -169,7 +174,7 @@ impl Plugin {
 
     pub(super) async fn unpublish(&self, target: &Path) -> Result<(), InTreeError> {
         match self {
-            Self::Iscsi(_) | Self::Fc(_) => file_system::unmount(target).await?,
+            Self::Iscsi(_) | Self::Fc(_) | Self::Local(_) => file_system::unmount(target).await?,
             Self::Flex(driver) => driver.unpublish(target).await?,
         }
 
@@ -201,6 +206,7 @@ impl Plugin {
                 scsi::remove(lun.disks(), was_staged).await?;
             }
             Self::Flex(driver) => driver.unstage(staging, was_staged).await?,
+            Self::Local(_) => file_system::unmount(staging).await?,
         }
 
         let _ = std::fs::remove_dir(directory);

@@ -48,7 +48,7 @@ impl Csi {
             handle: volume.handle.clone(),
             target: request.target.to_owned(),
             staging: Some(request.staging.to_owned()),
-            needs_attachment: !volume.is_inline,
+            needs_attachment: volume.needs_attachment(),
             needs_republish: false,
             plugin: Some(plugin.clone()),
         };

@@ -1,6 +1,7 @@
 //! What a pod or a PersistentVolume asks of an in-tree plugin.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{
@@ -35,6 +36,8 @@ pub(super) enum Kind {
     Fc(FCVolumeSource),
     /// The name of the driver.
     Flex(String),
+    /// The block device of a `local` volume with a file system.
+    Local(PathBuf),
 }
 
 impl InTreeVolume {
@@ -80,6 +83,26 @@ impl InTreeVolume {
             driver_options: source.options.clone().unwrap_or_default(),
             ..new(kind, handle, &source.fs_type, source.read_only)
         })
+    }
+
+    /// For a `local` volume whose path has turned out to be a disk.
+    pub(crate) fn local(name: &str, device: PathBuf, fs_type: Option<String>) -> Self {
+        Self {
+            name: name.to_owned(),
+            handle: format!("kubernetes.io/local-volume/{name}"),
+            secret: None,
+            is_read_only: false,
+            is_inline: false,
+            mount_options: Vec::new(),
+            fs_type: fs_type.filter(|name| !name.is_empty()),
+            driver_options: BTreeMap::new(),
+            kind: Kind::Local(device),
+        }
+    }
+
+    /// Whether a controller has to attach it to this node first.
+    pub(crate) fn needs_attachment(&self) -> bool {
+        !self.is_inline && !matches!(self.kind, Kind::Local(_))
     }
 
     /// `None` for other types.

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, V
 use kontiki_rules::local_volumes::{self, MOVE};
 use kontiki_rules::volumes::has_run;
 use kube::ResourceExt as _;
+use rustix::fs::FileType;
 
 use super::{CLAIMS, SetUpError, block, fs_group};
 use crate::io::directory::Directory;
@@ -95,6 +96,26 @@ pub(super) fn linked(pod: &Pod, volume: &Volume) -> Option<bool> {
         .or_else(|| Some(claim::claim_of(pod, volume)?.1))
 }
 
+/// A `local` volume with a file system may name a disk in place of a directory.
+async fn with_local_disk(source: Source, volume: &PersistentVolume) -> Result<Source, SetUpError> {
+    let Source::Local { path, .. } = &source else {
+        return Ok(source);
+    };
+
+    let device = path.clone();
+    let status = spawn_blocking(move || rustix::fs::stat(&device)).await?;
+    let is_disk =
+        status.is_ok_and(|it| FileType::from_raw_mode(it.st_mode) == FileType::BlockDevice);
+    if !is_disk || claim::is_block(volume) {
+        return Ok(source);
+    }
+
+    let local = volume.spec.as_ref().and_then(|spec| spec.local.as_ref());
+    let fs_type = local.and_then(|local| local.fs_type.clone());
+    let disk = InTreeVolume::local(&volume.name_any(), path.clone(), fs_type);
+    Ok(Source::InTree(Box::new(disk)))
+}
+
 /// Prepares such a volume, and a link by which [`super::locate`] finds it, even without the API.
 pub(super) async fn prepare(
     context: &Context,
@@ -117,6 +138,7 @@ pub(super) async fn prepare(
 
             claim_name = local_volumes::claim_of(&volume);
             limit_bytes = quota::limit_bytes(&volume);
+            let source = with_local_disk(source, &volume).await?;
             (source, volume.name_any(), claim::is_block(&volume))
         }
         None => (inline(pod, volume), volume.name.clone(), false),
