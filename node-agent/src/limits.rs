@@ -483,6 +483,8 @@ pub const LOCK_OUT_GRACE: Duration = Duration::from_secs(10);
 /// For the file systems of all claims to tell their usage. After it, a page of metrics goes
 /// without.
 pub const VOLUME_STATS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long `/stats/summary` repeats what a pod has on disk, before it walks its files again.
+pub(crate) const DISK_USAGE_AGE_MAX: Duration = Duration::from_secs(60);
 /// A longer token is refused without a review.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;
 /// Volumes of one pod that are prepared side by side. More wait their turn.

@@ -1,6 +1,7 @@
 //! What programs in pods and tools on the node expect of a kubelet with runc. `tests/pods` compares
 //! with the real ones.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -132,6 +133,37 @@ fn programs_in_pods_may_do_what_runc_allows() {
 }
 
 #[test]
+fn a_privileged_monitor_sees_the_nodes_processes_and_cgroups() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let node = start_node(&mut network, dir.path());
+
+    let fields = json!({
+        "securityContext": {"privileged": true},
+        "volumeMounts": [{"name": "proc", "mountPath": "/proc"}],
+    });
+    let volume = json!({"name": "proc", "hostPath": {"path": "/proc"}});
+    run_pod(
+        &node,
+        json!({"containers": [container("c", "true", fields)], "volumes": [volume]}),
+    );
+
+    let describe_init = "cat /proc/1/cmdline /proc/1/cgroup";
+    assert_eq!(
+        node.kubectl(&format!("exec p -- {describe_init}")),
+        node.succeed(describe_init)
+    );
+
+    // Tools such as OpenTofu take any other annotation for drift.
+    let annotations = node.kubectl("get pod p -o 'jsonpath={.metadata.annotations}'");
+    let annotations: BTreeMap<String, String> = serde_json::from_str(&annotations).unwrap();
+    assert!(
+        annotations.keys().all(|key| key.contains("kubernetes.io/")),
+        "{annotations:?}"
+    );
+}
+
+#[test]
 fn tools_on_the_node_find_volumes_logs_and_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();
@@ -176,6 +208,31 @@ fn tools_on_the_node_find_volumes_logs_and_metrics() {
         );
     }
 
+    for total in [r#"{id="/"}"#, r#"{namespace="default",pod="p"}"#] {
+        assert!(
+            page.contains(&format!("container_memory_working_set_bytes{total} ")),
+            "{page}"
+        );
+    }
+
+    let summary = node.kubectl("get --raw /api/v1/nodes/node/proxy/stats/summary");
+    let summary: Value = serde_json::from_str(&summary).unwrap();
+    for path in [
+        "/node/fs/capacityBytes",
+        "/node/network/interfaces/0/name",
+        "/pods/0/network/rxBytes",
+        "/pods/0/ephemeral-storage/usedBytes",
+        "/pods/0/containers/0/rootfs/usedBytes",
+    ] {
+        assert!(summary.pointer(path).is_some(), "{path} in {summary}");
+    }
+    let volumes = &summary["pods"][0]["volume"];
+    assert_eq!(
+        (&volumes[0]["name"], &volumes[0]["inodesUsed"]),
+        (&json!("empty"), &json!(1))
+    );
+    assert_eq!(volumes[1]["pvcRef"]["name"], "data");
+
     node.kubectl("delete pod p");
     await_eq(|| node.succeed("ls /var/lib/kubelet/pods"), "");
     assert_eq!(
@@ -184,4 +241,48 @@ fn tools_on_the_node_find_volumes_logs_and_metrics() {
         )),
         "two\n"
     );
+}
+
+#[test]
+fn a_local_disk_is_formatted_only_while_it_is_blank() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let node = start_node(&mut network, dir.path());
+    // The device goes away with the last process that has it open.
+    node.spawn(
+        "disk",
+        "sh -c 'cd /var/lib && truncate -s 16M disk.img && loop=$(losetup --find --show disk.img) \
+         && exec 3< $loop && losetup --detach $loop && ln -s $loop disk && exec sleep 1000'",
+    );
+    await_eq(
+        || node.succeed("test -b /var/lib/disk && echo there || true"),
+        "there\n",
+    );
+    node.apply(
+        "{apiVersion: v1, kind: List, items: [
+          {apiVersion: v1, kind: PersistentVolume, metadata: {name: disk}, spec: {
+            local: {path: /var/lib/disk}, accessModes: [ReadWriteOnce], capacity: {storage: 1Mi},
+            nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [
+              {key: kubernetes.io/hostname, operator: In, values: [node]}]}]}}}},
+          {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: disk}, spec: {
+            storageClassName: '', accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}]}",
+    );
+
+    let fields = json!({"volumeMounts": [{"name": "disk", "mountPath": "/disk"}]});
+    let spec = json!({
+        "containers": [container("c", "echo run >> /disk/runs; ls /disk; cat /disk/runs", fields)],
+        "volumes": [{"name": "disk", "persistentVolumeClaim": {"claimName": "disk"}}],
+    });
+    for runs in ["run\n", "run\nrun\n"] {
+        run_pod(&node, spec.clone());
+        await_eq(
+            || node.kubectl("logs p"),
+            &format!("lost+found\nruns\n{runs}"),
+        );
+        node.kubectl("delete pod p");
+        await_eq(
+            || node.succeed("grep -c local-volume /proc/mounts || true"),
+            "0\n",
+        );
+    }
 }

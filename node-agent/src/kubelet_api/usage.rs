@@ -1,6 +1,6 @@
 //! `/metrics` and `/stats/summary`: resource usage of the node and its pods.
 
-use axum::extract::{Path, State};
+use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
@@ -38,7 +38,25 @@ pub(super) async fn metrics(
         .into_response()
 }
 
-/// For API servers.
-pub(super) async fn summary(State(served): State<Served>) -> Response {
-    axum::Json(served.usage.report().summary()).into_response()
+/// API servers ask only for CPU and memory, which cost no access to a disk.
+pub(super) async fn summary(State(served): State<Served>, RawQuery(query): RawQuery) -> Response {
+    let usage = &served.usage;
+    let report = usage.report();
+    let mut summary = report.summary();
+
+    let mut parameters = query.iter().flat_map(|query| query.split('&'));
+    if !parameters.any(|parameter| parameter == "only_cpu_and_memory=true") {
+        let pods = served.pod_table.all();
+        let disks = &usage.disks;
+        disks
+            .complete(
+                &mut summary,
+                &report.current,
+                pods,
+                &served.files,
+                usage.accounting(),
+            )
+            .await;
+    }
+    axum::Json(summary).into_response()
 }

@@ -3,8 +3,10 @@
 //! The kernel counts CPU time, so current usage is the difference between two samples.
 //! [`crate::node::usage::driver`] takes them.
 
+pub(crate) mod disks;
 pub(crate) mod driver;
 pub(crate) mod metrics;
+mod traffic;
 
 use std::sync::Arc;
 

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 
+use super::disks::Disks;
 use super::{Account, PodAccount, Report, Sample, base};
 use crate::limits::USAGE_INTERVAL;
 use crate::pod::driver::pod_table::PodTable;
@@ -56,6 +57,7 @@ impl Accounting for Runtime {
 
 pub(crate) struct UsageMonitor {
     pub node_name: String,
+    pub disks: Disks,
     accounting: Arc<dyn Accounting>,
     pod_table: Arc<PodTable>,
     /// The last two, oldest first. CPU usage is the difference to one of them.
@@ -70,6 +72,7 @@ impl UsageMonitor {
     ) -> Self {
         Self {
             node_name: node_name.to_owned(),
+            disks: Disks::default(),
             accounting,
             pod_table,
             samples: Mutex::default(),

@@ -10,6 +10,7 @@ use kontiki_encodings::metrics::Page;
 use kube::ResourceExt as _;
 
 use super::driver::Accounting;
+use super::traffic::{POD_INTERFACE, interfaces};
 use super::{Account, PodAccount, Sample};
 use crate::io::machine;
 use crate::pod::probe::ProbeSeries;
@@ -58,6 +59,11 @@ const CADVISOR: [Metric; 10] = [
         of.usage.processes as f64
     }),
 ];
+
+/// Those of [`CADVISOR`] that the whole node has too, as its root cgroup.
+const OF_NODE: [&str; 4] = [CPU.0, WORKING_SET.0, "memory_usage_bytes", "memory_rss"];
+/// Dashboards select the traffic of pods by `image!=""`, which is a kubelet's pause image.
+const SANDBOX_IMAGE: &str = "sandbox";
 
 /// Like [`Metric`], for a value that a container may lack.
 type Detail = (&'static str, &'static str, fn(&Details) -> Option<f64>);
@@ -127,11 +133,27 @@ pub(crate) fn resource(sample: &Sample) -> String {
 /// `/metrics/cadvisor`
 pub(crate) fn cadvisor(sample: &Sample, accounting: &dyn Accounting) -> String {
     let mut page = Page::default();
+    let node = Account {
+        name: String::new(),
+        id: String::new(),
+        image: String::new(),
+        started_at: sample.at,
+        usage: sample.node,
+    };
 
     for (name, help, value) in CADVISOR {
         page.family(&format!("container_{name}"), help);
         for (pod, each) in containers(sample) {
             page.add(&labels(pod, each), value(each));
+        }
+
+        // As in cAdvisor, a pod's total is the series without a container.
+        for pod in &sample.pods {
+            let labels = [("namespace", &*pod.namespace), ("pod", &pod.total.name)];
+            page.add(&labels, value(&pod.total));
+        }
+        if OF_NODE.contains(&name) {
+            page.add(&[("id", "/")], value(&node));
         }
     }
     page.family("container_last_seen", "Unix time of this sample");
@@ -200,7 +222,11 @@ fn add_traffic(page: &mut Page, sample: &Sample, accounting: &dyn Accounting) {
     let pods: Vec<_> = sample
         .pods
         .iter()
-        .filter_map(|pod| Some((pod, counters(&accounting.traffic(&pod.total.id)?)?)))
+        .filter_map(|pod| {
+            let table = accounting.traffic(&pod.total.id)?;
+            let (_, counters) = interfaces(&table).find(|(name, _)| *name == POD_INTERFACE)?;
+            Some((pod, counters))
+        })
         .collect();
 
     // In `/proc/net/dev`, each direction has eight columns, which start with these four.
@@ -215,11 +241,12 @@ fn add_traffic(page: &mut Page, sample: &Sample, accounting: &dyn Accounting) {
             for (pod, counters) in &pods {
                 page.add(
                     &[
-                        ("interface", "eth0"),
+                        ("image", SANDBOX_IMAGE),
+                        ("interface", POD_INTERFACE),
                         ("namespace", &pod.namespace),
                         ("pod", &pod.total.name),
                     ],
-                    counters[column],
+                    counters[column] as f64,
                 );
             }
         }
@@ -280,16 +307,4 @@ fn containers(sample: &Sample) -> impl Iterator<Item = (&PodAccount, &Account)> 
         .pods
         .iter()
         .flat_map(|pod| pod.containers.iter().map(move |container| (pod, container)))
-}
-
-/// The row of `eth0` in `/proc/net/dev`.
-fn counters(table: &str) -> Option<[f64; 16]> {
-    let row = table
-        .lines()
-        .find_map(|line| line.trim_start().strip_prefix("eth0:"))?;
-    row.split_whitespace()
-        .map_while(|number| number.parse().ok())
-        .collect::<Vec<_>>()
-        .try_into()
-        .ok()
 }

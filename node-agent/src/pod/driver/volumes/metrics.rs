@@ -93,11 +93,7 @@ pub(crate) async fn write(page: &mut Page, files: &Files, pods: Vec<Pod>) {
         );
     }
 
-    // A hung mount must not hold up the other metrics.
-    let claims =
-        tokio::time::timeout(VOLUME_STATS_TIMEOUT, measure(Arc::new(files.clone()), pods)).await;
-    let claims = claims.ok().flatten().unwrap_or_default();
-
+    let claims = claim_stats(files, pods).await;
     for (name, help, value) in STATS {
         page.family(&format!("kubelet_volume_stats_{name}"), help);
         for ((namespace, claim), stat) in &claims {
@@ -109,7 +105,16 @@ pub(crate) async fn write(page: &mut Page, files: &Files, pods: Vec<Pod>) {
     }
 }
 
-/// By namespace and name of the claim.
+/// By namespace and name of the claim. Empty if a mount hangs, which must not hold up other metrics.
+pub(crate) async fn claim_stats(
+    files: &Files,
+    pods: Vec<Pod>,
+) -> BTreeMap<(String, String), StatVfs> {
+    let measuring = measure(Arc::new(files.clone()), pods);
+    let claims = tokio::time::timeout(VOLUME_STATS_TIMEOUT, measuring).await;
+    claims.ok().flatten().unwrap_or_default()
+}
+
 async fn measure(files: Arc<Files>, pods: Vec<Pod>) -> Option<BTreeMap<(String, String), StatVfs>> {
     let permit = MEASURING.acquire().await.ok()?;
     let measuring = crate::io::spawn_blocking(move || {
