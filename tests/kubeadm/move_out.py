@@ -23,9 +23,10 @@ def serve_export(site):
     objects = {name: item for name, item in inventory.objects(client).items() if not is_built_in(item)}
 
     with load.steady(site):
-        first.run("kontiki backup save last.backup")
-        for server in [first, site.second, site.third]:
+        # The server that stops last has every write.
+        for server in [site.third, site.second, first]:
             server.stop("kontiki")
+        first.run("kontiki backup save last.backup")
         first.run("kontiki backup export last.backup --out export >export.log")
 
         start_kubernetes(site, *parse(first.run("cat export.log")))
