@@ -32,6 +32,11 @@ pub fn commands(heading: &str) -> String {
 
 /// On a running cluster, as the guide says. The first machine keeps the certificate.
 pub fn deploy(machines: &[Machine]) {
+    deploy_in("default", machines);
+}
+
+/// For a cluster whose namespace `default` has a `web` of its own.
+pub fn deploy_in(namespace: &str, machines: &[Machine]) {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let redis = [("redis-server", client("redis-check-rdb"))];
@@ -50,7 +55,19 @@ pub fn deploy(machines: &[Machine]) {
 
     let examples = std::fs::canonicalize("examples").unwrap();
     machines[0].succeed(&format!("ln -sfn '{}' examples", examples.display()));
-    machines[0].succeed(&commands("Deploy"));
+    machines[0].apply(&format!(
+        "---\n{{apiVersion: v1, kind: Namespace, metadata: {{name: {namespace}}}}}"
+    ));
+    run_in(namespace, &machines[0], "Deploy");
+}
+
+pub fn remove_from(namespace: &str, machine: &Machine) {
+    run_in(namespace, machine, "Remove");
+}
+
+fn run_in(namespace: &str, machine: &Machine, heading: &str) {
+    let kubectl = format!("kubectl() {{ command kubectl --namespace {namespace} \"$@\"; }}");
+    machine.succeed(&format!("{kubectl}\n{}", commands(heading)));
 }
 
 /// Visits each machine at a steady pace, until it is dropped.

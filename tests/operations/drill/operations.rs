@@ -21,7 +21,7 @@ pub fn upgrade(lab: &mut Lab, program: &Path) {
 
 /// Each machine in turn. `examples/visits` must not notice.
 pub fn restart_all(lab: &mut Lab, at: usize) {
-    visits::deploy(&lab.machines);
+    visits::deploy_in("visits", &lab.machines);
     let visitor = Visitor::start(&lab.machines);
 
     for each in others(at).into_iter().chain([at]) {
@@ -32,7 +32,7 @@ pub fn restart_all(lab: &mut Lab, at: usize) {
     }
     note(&visitor.assert_none_failed());
 
-    lab.machines[0].succeed(&visits::commands("Remove"));
+    visits::remove_from("visits", &lab.machines[0]);
 }
 
 pub fn back_up(lab: &mut Lab, at: usize) {

@@ -17,14 +17,14 @@ const TRIAL_MS: u64 = 10_000;
 /// `examples/visits` must not notice.
 pub fn upgrade(lab: &mut Lab, at: usize) {
     let new = prepare(lab);
-    visits::deploy(&lab.machines);
+    visits::deploy_in("visits", &lab.machines);
     let visitor = Visitor::start(&lab.machines);
 
     lab.perhaps_interrupt(at, &command(&new, ""));
     finish(lab, at, new);
 
     note(&visitor.assert_none_failed());
-    lab.machines[0].succeed(&visits::commands("Remove"));
+    visits::remove_from("visits", &lab.machines[0]);
 }
 
 pub fn lose_power_in_upgrade(lab: &mut Lab, at: usize) {
