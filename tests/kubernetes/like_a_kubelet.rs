@@ -259,7 +259,8 @@ fn a_local_disk_is_formatted_only_while_it_is_blank() {
         "there\n",
     );
     node.apply(
-        "{apiVersion: v1, kind: List, items: [
+        "---
+        {apiVersion: v1, kind: List, items: [
           {apiVersion: v1, kind: PersistentVolume, metadata: {name: disk}, spec: {
             local: {path: /var/lib/disk}, accessModes: [ReadWriteOnce], capacity: {storage: 1Mi},
             nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [
