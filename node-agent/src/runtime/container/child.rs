@@ -195,11 +195,7 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
             apparmor::apply_at_exec(root, profile.name()),
         )?;
     }
-    at(
-        Step::Sys,
-        0,
-        mount_sys(root, plan.privileged, prepared.is_unified),
-    )?;
+    at(Step::Sys, 0, mount_sys(root, plan.privileged, prepared))?;
     let Prepared {
         devices, pts, shm, ..
     } = prepared;

@@ -17,6 +17,7 @@ use rustix::mount::{
 
 use super::paths::{self, Target, open_directory};
 use super::pod_mounts::PodMounts;
+use super::prepare::Prepared;
 use super::volumes::PreparedMount;
 use crate::runtime::sys::{MountAttributes, set_mount_attributes};
 
@@ -74,7 +75,7 @@ pub(super) fn mount_proc(root: BorrowedFd<'_>) -> Result<(), Errno> {
 pub(super) fn mount_sys(
     root: BorrowedFd<'_>,
     privileged: bool,
-    is_unified: bool,
+    prepared: &Prepared,
 ) -> Result<(), Errno> {
     let attributes = if privileged {
         NO_SUID_DEV_EXEC
@@ -86,9 +87,12 @@ pub(super) fn mount_sys(
 
     // Shows the container its own cgroup as the root. The hierarchies of v1 are bind-mounted like
     // volumes.
-    if is_unified {
+    if prepared.is_unified {
         let target = paths::open_in(root, c"sys/fs/cgroup", OFlags::PATH | OFlags::DIRECTORY)?;
-        attach(new_mount(c"cgroup2", &[], attributes)?, target)?;
+        match &prepared.node_cgroups {
+            Some(tree) => attach(tree, target)?,
+            None => attach(new_mount(c"cgroup2", &[], attributes)?, target)?,
+        }
     }
     Ok(())
 }

@@ -3,8 +3,8 @@
 //! A hook is a program of the node, chosen by its administrator. It reads the container's state
 //! from stdin, and finds the root file system through the bundle's `config.json`. The container's
 //! own mount namespace has no file of the node, so the hook runs in a copy of the node's, with a
-//! clone of the container's mounts. That clone, with what the hooks have mounted in it, then becomes
-//! the container's root.
+//! clone of the container's mounts. That clone, with what the hooks have mounted in it, then
+//! becomes the container's root.
 
 #![allow(
     clippy::disallowed_methods,

@@ -43,6 +43,9 @@ pub(super) struct Prepared {
     /// As with containerd, a privileged container has none, so that it can look up the cgroups of
     /// the node's processes. Inside a user namespace, cgroupfs cannot be mounted without one.
     pub(super) has_cgroup_namespace: bool,
+    /// The node's cgroup v2 hierarchy, for a container without that namespace. A new mount from
+    /// there would reset the options of the node's, such as `nsdelegate`.
+    pub(super) node_cgroups: Option<OwnedFd>,
     pub(super) mounts: Vec<PreparedMount>,
     pub(super) masked: Vec<Target>,
     pub(super) read_only: Vec<Target>,
@@ -91,6 +94,13 @@ pub(super) fn prepare(
         &[]
     };
 
+    let is_unified = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+    let has_cgroup_namespace = !plan.privileged || users.is_some() || is_rootless();
+    let node_cgroups = (is_unified && !has_cgroup_namespace).then(|| {
+        let tree = clone_tree(c"/sys/fs/cgroup")?;
+        set_mount_attributes(tree.as_fd(), MountAttributes::PRIVATE).map(|()| tree)
+    });
+
     Ok(Prepared {
         root_read_only: plan.read_only_root,
         writable: writable
@@ -105,8 +115,11 @@ pub(super) fn prepare(
         device_targets: (plan.devices.iter().enumerate())
             .map(|(index, device)| Ok((node_name(index), target(&device.path)?)))
             .collect::<Result<_, StartError>>()?,
-        is_unified: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
-        has_cgroup_namespace: !plan.privileged || users.is_some() || is_rootless(),
+        is_unified,
+        has_cgroup_namespace,
+        node_cgroups: node_cgroups
+            .transpose()
+            .map_err(cannot_mount("/sys/fs/cgroup"))?,
         mounts: cgroups
             .into_iter()
             .chain(mounts(plan, pod_mounts, is_nodev)?)

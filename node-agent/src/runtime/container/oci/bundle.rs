@@ -74,7 +74,7 @@ pub(super) fn write(launch: &Launch<'_>, prepared: &Prepared) -> io::Result<Path
         "mounts": mounts(&bundle, plan, prepared)?,
         "hooks": hooks(plan),
         "linux": {
-            "namespaces": namespaces(launch.pids, prepared)?,
+            "namespaces": namespaces(launch.pids)?,
             // It already has its limits.
             "cgroupsPath": Path::new("/").join(launch.cgroup),
             "resources": {"devices": rules},
@@ -146,7 +146,7 @@ fn process(plan: &ContainerPlan, prepared: &Prepared) -> io::Result<Value> {
     }))
 }
 
-fn namespaces(pids: &PidNamespace<'_>, prepared: &Prepared) -> io::Result<Vec<Value>> {
+fn namespaces(pids: &PidNamespace<'_>) -> io::Result<Vec<Value>> {
     let pids = match pids {
         PidNamespace::New => Some(json!({"type": "pid"})),
         PidNamespace::Node => None,
@@ -160,13 +160,8 @@ fn namespaces(pids: &PidNamespace<'_>, prepared: &Prepared) -> io::Result<Vec<Va
             Some(json!({"type": "pid", "path": format!("/proc/{}/ns/pid", pid.trim())}))
         }
     };
-
-    let cgroups = prepared
-        .has_cgroup_namespace
-        .then(|| json!({"type": "cgroup"}));
-    Ok([json!({"type": "mount"})]
+    Ok([json!({"type": "mount"}), json!({"type": "cgroup"})]
         .into_iter()
-        .chain(cgroups)
         .chain(pids)
         .collect())
 }
