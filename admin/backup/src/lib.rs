@@ -1,5 +1,6 @@
 //! `kontiki backup`: saves, lists, verifies and restores backups. Servers take them on a
-//! [`schedule`]. An [`import`] restores the data of a kubeadm cluster, and an export is the way back.
+//! [`schedule`]. An [`import`] restores the data of a kubeadm cluster, and an export is the way
+//! back.
 //!
 //! A backup is one [`mod@file`] with a snapshot of the store and the server's keys. A snapshot
 //! alone is not enough: some keys are only in the data directory. The commands default to the

@@ -73,8 +73,8 @@ pub struct Settings {
     /// Comma-separated audiences, of which a token needs one for this API [default: the issuers].
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new(), help_heading = HEADING)]
     api_audiences: Vec<String>,
-    /// Do not verify the certificates of stock kubelets, as kubeadm does not. A node can then divert
-    /// requests for logs and `exec`. Those of agents are still verified.
+    /// Do not verify the certificates of stock kubelets, as kubeadm does not. A node can then
+    /// divert requests for logs and `exec`. Those of agents are still verified.
     #[arg(long, help_heading = HEADING)]
     kubelet_insecure_tls: bool,
 }
