@@ -123,7 +123,11 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
     });
     let (mut status, deadline) = status::status(deployment, &sets, &goal, attempt, start, now);
     if sets.new.is_none() {
-        status["collisionCount"] = revisions::new_name(cluster, deployment).collisions.into();
+        // A Deployment has no count until its first collision, and a zero would be stored.
+        let collisions = revisions::new_name(cluster, deployment).collisions;
+        if collisions != 0 {
+            status["collisionCount"] = collisions.into();
+        }
     }
 
     if let Some(patch) = object::status_patch(&json!(deployment.status), status) {
