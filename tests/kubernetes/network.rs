@@ -1,10 +1,11 @@
 //! The pod network across machines: routes and tunnels, dual stack, load balancers, policies and
 //! CNI plugins.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::support::dev::{Dev, TIMEOUT};
 use crate::support::images::{busybox_image, image_of};
@@ -310,6 +311,60 @@ fn cni_plugins_connect_pods_that_services_and_dns_still_work_for() {
     assert_eq!(leases(), "1");
     node.spawn_agent(&agent);
     await_eq(leases, "0");
+}
+
+#[test]
+fn a_cni_plugin_gets_what_containerd_would_give_it() {
+    const PLUGIN: &str = r#"#!/bin/sh
+cat > /run/$CNI_COMMAND.json
+echo "$CNI_NETNS $(stat -Lc %i "$CNI_NETNS")" > /run/$CNI_COMMAND.netns
+echo '{"cniVersion": "0.4.0", "ips": [{"version": "4", "address": "10.244.0.9/24"}]}'
+"#;
+    const ANNOTATIONS: &str = "io.kubernetes.cri.pod-annotations";
+
+    let dir = tempfile::tempdir().unwrap();
+    let plugin = dir.path().join("recorder");
+    std::fs::write(&plugin, PLUGIN).unwrap();
+    std::fs::set_permissions(&plugin, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let capabilities = json!({"dns": true, "cgroupPath": true, ANNOTATIONS: true});
+    let configuration = json!({"cniVersion": "0.4.0", "name": "pods", "type": "recorder", "capabilities": capabilities});
+    std::fs::write(dir.path().join("pods.conf"), configuration.to_string()).unwrap();
+
+    let mut network = Network::enter().unwrap();
+    let node = Machine::boot(&mut network, dir.path(), "node");
+    let join = &node.create_cluster("")[1];
+    node.spawn_agent(&format!(
+        "{join} --image busybox={} --network cni --cni-conf-dir {here} --cni-bin-dir {here}",
+        busybox_image(dir.path()).display(),
+        here = dir.path().display(),
+    ));
+    node.await_node("node");
+
+    let mut pod: Value = serde_json::from_str(&web_server("web", "node")).unwrap();
+    // A key that the agent reserves must reach the plugin like any other, and nothing else.
+    pod["metadata"]["annotations"] = json!({"kontiki/dns": "[]"});
+    node.apply(&pod.to_string());
+    node.kubectl("wait --for condition=Ready pod/web --timeout 60s");
+
+    let input: Value = serde_json::from_str(&node.succeed("cat /run/ADD.json")).unwrap();
+    let given = &input["runtimeConfig"];
+    let uid = node.kubectl("get pod web -o jsonpath={.metadata.uid}");
+    assert_eq!(given[ANNOTATIONS]["kontiki/dns"], "[]");
+    assert_eq!(given["dns"]["Servers"], json!(["10.96.0.10"]));
+    assert_eq!(given["dns"]["Searches"][0], "default.svc.cluster.local");
+    let cgroup = given["cgroupPath"].as_str().unwrap();
+    assert!(
+        cgroup.starts_with('/') && cgroup.ends_with(&format!("/pod{uid}")),
+        "{cgroup}"
+    );
+
+    let inode = node.kubectl("exec web -- stat -Lc %i /proc/self/ns/net");
+    let named = format!("/var/run/netns/cni-{uid} {inode}");
+    assert_eq!(node.succeed("cat /run/ADD.netns"), named);
+
+    node.kubectl("delete pod web");
+    await_eq(|| node.succeed("ls /var/run/netns"), "");
+    assert_eq!(node.succeed("cat /run/DEL.netns"), named);
 }
 
 fn web_server(name: &str, node: &str) -> String {

@@ -39,6 +39,7 @@ use sha2::{Digest as _, Sha256};
 
 pub use self::arp::announce;
 pub use self::cni::Cni;
+pub(super) use self::cni::Placement;
 use self::ipam::Ipam;
 pub use self::netlink::Netlink;
 use self::nftables::Socket;

@@ -16,7 +16,7 @@ pub use kontiki_rules::resources::QosClass;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::annotated::{
-    AppArmor, BANDWIDTH_ANNOTATIONS, Hook, HugePages, Moment, PortMapping,
+    AppArmor, BANDWIDTH_ANNOTATIONS, Dns, Hook, HugePages, Moment, PortMapping,
 };
 pub use super::capability::CapabilitySet;
 

@@ -113,10 +113,10 @@ pub fn hosts(
 }
 
 #[derive(Default)]
-struct Resolver {
-    nameservers: Vec<String>,
-    searches: Vec<String>,
-    options: Vec<String>,
+pub(crate) struct Resolver {
+    pub nameservers: Vec<String>,
+    pub searches: Vec<String>,
+    pub options: Vec<String>,
 }
 
 /// The servers in a `resolv.conf`.
@@ -214,7 +214,7 @@ fn cluster_resolver(namespace: &str, node: &NodeNames, cluster_dns: &[String]) -
     }
 }
 
-fn parse(resolv_conf: &str) -> Resolver {
+pub(crate) fn parse(resolv_conf: &str) -> Resolver {
     let mut resolver = Resolver::default();
     for line in resolv_conf.lines() {
         let mut words = line

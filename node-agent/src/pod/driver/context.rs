@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Service};
 
 use super::pod_table::PodTable;
 pub use crate::client::pod_api::{ApiFailure, PodApi};
@@ -15,6 +15,7 @@ use crate::image::Images;
 use crate::io::files::Files;
 use crate::metrics::operation;
 use crate::network::pod_rules::PodRules;
+use crate::network::services::objects::cluster_dns;
 use crate::runtime::plan::{
     CgroupLimits, ContainerKey, ContainerPlan, Sandbox, SandboxPlan, Started,
 };
@@ -48,6 +49,16 @@ impl Context {
             pod_ips: pod_ips.to_vec(),
             allocatable: self.allocatable,
         }
+    }
+
+    /// The addresses of cluster DNS: those of the agent's flag, or else that of its Service.
+    pub(super) fn cluster_dns(&self, services: &[Arc<Service>]) -> Vec<String> {
+        if !self.names.cluster_dns.is_empty() {
+            return self.names.cluster_dns.clone();
+        }
+
+        let address = cluster_dns(services.iter().map(Arc::as_ref));
+        address.into_iter().collect()
     }
 
     /// Fetches the ConfigMaps and Secrets; those that do not exist are left out.
@@ -88,6 +99,10 @@ impl Context {
 pub trait Containers: Send + Sync {
     /// The current period of the node's lease.
     fn lease_period(&self) -> u64;
+    /// Whether CNI plugins connect the pods.
+    fn uses_cni(&self) -> bool {
+        false
+    }
     async fn create_sandbox(&self, plan: SandboxPlan) -> Result<Sandbox, RuntimeError>;
     async fn start(&self, pod_uid: &str, plan: ContainerPlan) -> Result<Started, StartError>;
     /// Sends the stop signal, and SIGKILL after `grace`. Returns immediately; the exit is reported
@@ -124,6 +139,10 @@ pub trait Containers: Send + Sync {
 impl Containers for Runtime {
     fn lease_period(&self) -> u64 {
         Self::lease_period(self)
+    }
+
+    fn uses_cni(&self) -> bool {
+        Self::uses_cni(self)
     }
 
     async fn create_sandbox(&self, plan: SandboxPlan) -> Result<Sandbox, RuntimeError> {

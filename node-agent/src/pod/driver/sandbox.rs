@@ -14,7 +14,7 @@ use crate::client::pod_api::ApiFailure;
 use crate::io::{id_map, machine};
 use crate::runtime::RuntimeError;
 use crate::runtime::plan::{
-    BANDWIDTH_ANNOTATIONS, CgroupLimits, NetworkMode, PortMapping, SandboxPlan, TmpfsPlan,
+    BANDWIDTH_ANNOTATIONS, CgroupLimits, Dns, NetworkMode, PortMapping, SandboxPlan, TmpfsPlan,
 };
 use crate::spec::host_ports;
 use crate::spec::{huge_pages, name_resolution, resources, spec_of};
@@ -52,6 +52,10 @@ pub(crate) async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<Stri
     };
     plan.set_port_mappings(&port_mappings(pod));
     add_huge_pages(&mut plan, pod);
+    if context.containers.uses_cni() && plan.network == NetworkMode::Pod {
+        plan.set_pod_annotations(pod.annotations());
+        plan.set_dns(dns(context, pod, &plan.namespace).await);
+    }
 
     let addresses = context.containers.create_sandbox(plan).await?.ips();
     // A pod on the host network has the node's addresses, and no rules of its own.
@@ -168,6 +172,21 @@ fn port_mappings(pod: &Pod) -> Vec<PortMapping> {
         host_ip: port.host_ip.clone().unwrap_or_default(),
     };
     host_ports(pod).into_iter().map(mapping).collect()
+}
+
+/// What the pod's containers will find in `/etc/resolv.conf`.
+async fn dns(context: &Context, pod: &Pod, namespace: &str) -> Dns {
+    let cluster_dns = context.cluster_dns(&context.api.services().await);
+    // The start of a container reports the warning.
+    let (resolv_conf, _warning) =
+        name_resolution::resolv_conf(spec_of(pod), namespace, &context.names, &cluster_dns);
+
+    let resolver = name_resolution::parse(&resolv_conf);
+    Dns {
+        servers: resolver.nameservers,
+        searches: resolver.searches,
+        options: resolver.options,
+    }
 }
 
 /// The current period of the node's lease, if the pod is fenced.

@@ -27,7 +27,6 @@ use crate::io::id_map::{GROUPS, MissingId, USERS};
 use crate::io::machine::HUGE_PAGE_POOLS;
 use crate::io::start_records::StartRecord;
 use crate::limits::{ENV_FILES_BYTES_MAX, IMAGE_VOLUME_PATHS_MAX};
-use crate::network::services::objects::cluster_dns;
 use crate::pod::argv;
 use crate::pod::machine::Input;
 use crate::runtime::plan::{
@@ -168,12 +167,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     let services = context.api.services().await;
     let namespace = pod.namespace().unwrap_or_default();
     let links = spec.enable_service_links != Some(false);
-    let cluster_dns = match &context.names.cluster_dns {
-        none if none.is_empty() => cluster_dns(services.iter().map(|service| &**service))
-            .into_iter()
-            .collect(),
-        fixed => fixed.clone(),
-    };
+    let cluster_dns = context.cluster_dns(&services);
     let services =
         services::variables(services.iter().map(|service| &**service), &namespace, links);
 

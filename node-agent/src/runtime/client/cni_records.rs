@@ -16,10 +16,11 @@ use kontiki_rules::network::Networks;
 
 use super::{Inner, Runtime};
 use crate::keyed_lock::KeyedLock;
-use crate::runtime::Cni;
 use crate::runtime::journal::state_dir;
 use crate::runtime::limits::CNI_RETRY_INTERVAL;
+use crate::runtime::network::Placement;
 use crate::runtime::plan::SandboxPlan;
+use crate::runtime::{Cni, cgroup};
 
 /// The record's name in a state directory, where earlier releases kept it.
 const VOLATILE_NAME: &str = "cni.json";
@@ -33,6 +34,10 @@ pub(super) struct CniRecords {
 }
 
 impl Runtime {
+    pub(crate) fn uses_cni(&self) -> bool {
+        self.inner.config.cni.is_some()
+    }
+
     /// Call it before [`Runtime::recover`].
     pub(crate) fn keep_cni_records_in(&self, directory: PathBuf) {
         self.inner.cni_records.directory.get_or_init(|| directory);
@@ -105,10 +110,16 @@ impl Inner {
         if let Err(error) = Cni::delete(&record, None).await {
             tracing::warn!(%error, pod_uid = plan.pod_uid, "a CNI plugin cannot disconnect the pod's previous sandbox");
         }
-        cni.add(&record, plan, shim_pid, ranges).await
+
+        let placement = Placement {
+            shim_pid,
+            ranges,
+            cgroup: cgroup::pod_path(&self.config.cgroup_parent, plan.qos, &plan.pod_uid),
+        };
+        cni.add(&record, plan, &placement).await
     }
 
-    /// Undoes [`Self::cni_add`], if it was called. Without `shim_pid`, the network namespace is gone.
+    /// Undoes [`Self::cni_add`], if it was called. Without `shim_pid`, the pod's shim is gone.
     pub(super) async fn cni_delete(&self, pod_uid: &str, shim_pid: Option<u32>) -> io::Result<()> {
         let _pod = self.cni_records.pods.lock(pod_uid.to_owned()).await;
 

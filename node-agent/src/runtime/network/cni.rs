@@ -8,6 +8,8 @@
     reason = "starts processes and uses the disk"
 )]
 
+mod named_namespace;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
@@ -44,6 +46,18 @@ struct Attachment {
     arguments: String,
     plugins: Vec<Value>,
     result: Option<Value>,
+    /// The name of the pod's network namespace. Records of release 0.4.0 have none.
+    #[serde(default)]
+    namespace: Option<PathBuf>,
+}
+
+/// What the node knows about a pod beyond its plan.
+pub(in crate::runtime) struct Placement {
+    pub shim_pid: u32,
+    /// The node's ranges of pod addresses.
+    pub ranges: Networks,
+    /// The pod's cgroup, from the root of the hierarchy.
+    pub cgroup: PathBuf,
 }
 
 impl Cni {
@@ -53,8 +67,7 @@ impl Cni {
         &self,
         record: &Path,
         plan: &SandboxPlan,
-        shim_pid: u32,
-        ranges: Networks,
+        placement: &Placement,
     ) -> io::Result<Vec<IpAddr>> {
         let SandboxPlan {
             pod_uid,
@@ -68,15 +81,15 @@ impl Cni {
             bin_dir: self.bin_dir.clone(),
             pod_uid: pod_uid.clone(),
             arguments: format!("IgnoreUnknown=1;{names};K8S_POD_INFRA_CONTAINER_ID={pod_uid}"),
-            plugins: plugins(&self.configuration()?, &capabilities(plan, ranges)?),
+            plugins: plugins(&self.configuration()?, &capabilities(plan, placement)?),
             result: None,
+            namespace: Some(named_namespace::path(pod_uid)),
         };
 
         attachment.save(record).await?;
+        let namespace = attachment.name_namespace(placement.shim_pid);
         for plugin in attachment.plugins.clone() {
-            let output = attachment
-                .call("ADD", &plugin, &format!("/proc/{shim_pid}/ns/net"))
-                .await?;
+            let output = attachment.call("ADD", &plugin, &namespace).await?;
             attachment.result = Some(serde_json::from_slice(&output)?);
         }
         attachment.save(record).await?;
@@ -99,7 +112,7 @@ impl Cni {
         }
     }
 
-    /// Undoes [`Cni::add`], if it was called. Without `shim_pid`, the network namespace is gone.
+    /// Undoes [`Cni::add`], if it was called. Without `shim_pid`, the pod's shim is gone.
     pub(in crate::runtime) async fn delete(record: &Path, shim_pid: Option<u32>) -> io::Result<()> {
         let saved = match std::fs::read(record) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -107,13 +120,21 @@ impl Cni {
         };
         let attachment: Attachment = serde_json::from_slice(&saved)?;
 
-        let namespace = shim_pid
-            .map(|pid| format!("/proc/{pid}/ns/net"))
-            .unwrap_or_default();
+        // An empty path tells the plugins that the namespace is gone.
+        let namespace = match &attachment.namespace {
+            Some(named) if named_namespace::exists(named) => named.clone(),
+            _ => shim_pid.map(namespace_of).unwrap_or_default(),
+        };
+
         // Every plugin is called, even after a failure. The record then stays for a retry.
         let mut outcome = Ok(());
         for plugin in attachment.plugins.iter().rev() {
             outcome = outcome.and(attachment.call("DEL", plugin, &namespace).await.map(drop));
+        }
+
+        // Even after a failure: the name would keep the pod's link and address in use.
+        if let Some(named) = &attachment.namespace {
+            outcome = outcome.and(named_namespace::remove(named));
         }
         outcome.and_then(|()| std::fs::remove_file(record))
     }
@@ -151,15 +172,28 @@ impl Cni {
     }
 }
 
+fn namespace_of(pid: u32) -> PathBuf {
+    PathBuf::from(format!("/proc/{pid}/ns/net"))
+}
+
 /// What a plugin gets as `runtimeConfig`, if it declares a capability of that name.
-fn capabilities(plan: &SandboxPlan, ranges: Networks) -> io::Result<Vec<(&'static str, Value)>> {
-    let ranges = ranges
-        .iter()
-        .map(|range| json!([{"subnet": range.to_string()}]));
+fn capabilities(
+    plan: &SandboxPlan,
+    placement: &Placement,
+) -> io::Result<Vec<(&'static str, Value)>> {
+    let ranges = placement.ranges.iter();
+    let ranges = ranges.map(|range| json!([{"subnet": range.to_string()}]));
     let mut offered = vec![
         ("ipRanges", ranges.collect()),
         ("portMappings", json!(plan.port_mappings())),
+        ("cgroupPath", json!(Path::new("/").join(&placement.cgroup))),
+        (
+            "io.kubernetes.cri.pod-annotations",
+            json!(plan.pod_annotations()),
+        ),
     ];
+
+    offered.extend(plan.dns().map(|dns| ("dns", json!(dns))));
     offered.extend(bandwidth(&plan.annotations)?.map(|limits| ("bandwidth", limits)));
     Ok(offered)
 }
@@ -211,6 +245,25 @@ fn plugins(configuration: &Value, offered: &[(&str, Value)]) -> Vec<Value> {
 }
 
 impl Attachment {
+    /// Returns the path of the namespace for `CNI_NETNS`.
+    fn name_namespace(&mut self, shim_pid: u32) -> PathBuf {
+        let unnamed = namespace_of(shim_pid);
+        let Some(named) = self.namespace.clone() else {
+            return unnamed;
+        };
+
+        match named_namespace::create(&unnamed, &named) {
+            Ok(()) => named,
+            // An agent without root cannot write there, and most plugins need no name.
+            Err(error) => {
+                tracing::warn!(%error, path = %named.display(), "cannot name a pod's network namespace");
+                let _ = named_namespace::remove(&named);
+                self.namespace = None;
+                unnamed
+            }
+        }
+    }
+
     /// Durably, because what the plugins allocate outlasts a power loss too.
     async fn save(&self, record: &Path) -> io::Result<()> {
         let record = record.to_owned();
@@ -223,7 +276,7 @@ impl Attachment {
         crate::io::spawn_blocking(write).await?
     }
 
-    async fn call(&self, operation: &str, plugin: &Value, namespace: &str) -> io::Result<Vec<u8>> {
+    async fn call(&self, operation: &str, plugin: &Value, namespace: &Path) -> io::Result<Vec<u8>> {
         let program = self
             .bin_dir
             .join(plugin["type"].as_str().unwrap_or_default());
@@ -236,12 +289,10 @@ impl Attachment {
         }
 
         let mut command = Command::new(&program);
-        command.envs([
-            ("CNI_COMMAND", operation),
-            ("CNI_NETNS", namespace),
-            ("CNI_IFNAME", POD_INTERFACE),
-        ]);
         command
+            .env("CNI_COMMAND", operation)
+            .env("CNI_NETNS", namespace)
+            .env("CNI_IFNAME", POD_INTERFACE)
             .env("CNI_CONTAINERID", &self.pod_uid)
             .env("CNI_ARGS", &self.arguments)
             .env("CNI_PATH", &self.bin_dir);

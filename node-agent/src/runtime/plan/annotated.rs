@@ -10,9 +10,11 @@ use serde::{Deserialize, Serialize};
 use super::{ContainerPlan, SandboxPlan};
 
 const APPARMOR: &str = "kontiki/apparmor";
+const DNS: &str = "kontiki/dns";
 const HOOKS: &str = "kontiki/hooks";
 const HUGE_PAGES: &str = "kontiki/huge-pages";
 const HUGE_PAGE_VOLUMES: &str = "kontiki/huge-page-volumes";
+const POD_ANNOTATIONS: &str = "kontiki/pod-annotations";
 const PORT_MAPPINGS: &str = "kontiki/port-mappings";
 const WRITABLE_SUBMOUNTS: &str = "kontiki/writable-submounts";
 
@@ -58,6 +60,15 @@ pub(crate) struct PortMapping {
     pub protocol: String,
     #[serde(rename = "hostIP")]
     pub host_ip: String,
+}
+
+/// A pod's resolver. Its JSON is what containerd passes as CNI's capability `dns`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Dns {
+    pub servers: Vec<String>,
+    pub searches: Vec<String>,
+    pub options: Vec<String>,
 }
 
 /// A container's AppArmor profile. Without one, it is unconfined.
@@ -152,6 +163,27 @@ impl SandboxPlan {
 
     pub(crate) fn set_port_mappings(&mut self, mappings: &[PortMapping]) {
         write(&mut self.annotations, PORT_MAPPINGS, mappings);
+    }
+
+    /// Only a sandbox that CNI plugins connect has a resolver here.
+    pub(crate) fn dns(&self) -> Option<Dns> {
+        read(&self.annotations, DNS).pop()
+    }
+
+    pub(crate) fn set_dns(&mut self, dns: Dns) {
+        write(&mut self.annotations, DNS, &[dns]);
+    }
+
+    /// All annotations of the pod, if CNI plugins connect it.
+    pub(crate) fn pod_annotations(&self) -> BTreeMap<String, String> {
+        read(&self.annotations, POD_ANNOTATIONS)
+            .pop()
+            .unwrap_or_default()
+    }
+
+    /// They are nested, so that a pod's author cannot set the reserved keys of the plan.
+    pub(crate) fn set_pod_annotations(&mut self, annotations: &BTreeMap<String, String>) {
+        write(&mut self.annotations, POD_ANNOTATIONS, &[annotations]);
     }
 }
 
