@@ -78,6 +78,29 @@ fn the_default_profile_confines_all_but_unconfined_and_privileged_containers() {
 }
 
 #[test]
+fn the_default_profile_denies_writes_below_sys_fs_even_to_a_writable_mount() {
+    if !has_apparmor() {
+        return skip("no AppArmor");
+    }
+    on_a_node(|node| async move {
+        let mut writer = container("c", "touch /data/x /sys/fs/bpf/y 2>&1; ls /data", json!({}));
+        writer["volumeMounts"] = json!([
+            {"name": "scratch", "mountPath": "/data"},
+            {"name": "scratch", "mountPath": "/sys/fs/bpf"},
+        ]);
+        let volumes = json!([{"name": "scratch", "emptyDir": {}}]);
+
+        let run = run(
+            node,
+            json!({"restartPolicy": "Never", "containers": [writer], "volumes": volumes}),
+        );
+
+        run.until_phase("Succeeded").await;
+        assert_eq!(run.log("c"), "touch: /sys/fs/bpf/y: Permission denied\nx\n");
+    });
+}
+
+#[test]
 fn a_localhost_profile_confines_commands_probes_and_privileged_containers() {
     if !has_apparmor() {
         return skip("no AppArmor");

@@ -13,12 +13,13 @@ profile kontiki-default flags=(attach_disconnected, mediate_deleted) {
   audit deny mount,
   umount,
 
-  # Settings of the whole machine. Those of shared memory and of the network belong to the pod.
+  # The kernel's settings, except those of shared memory and of cgroups, as under containerd.
   audit deny /proc/* w,
   audit deny /proc/{acpi,asound,bus,driver,fs,irq,scsi}/** w,
-  audit deny /proc/sys/{abi,debug,dev,fs,sunrpc,vm}/** w,
+  audit deny /proc/sys/[^k]** w,
   audit deny /proc/sys/kernel/{[^s],s[^h]}** w,
   audit deny /sys/{block,bus,class,dev,devices,firmware,hypervisor,kernel,module,power}/** w,
+  audit deny /sys/fs/{[^c],c[^g]}*/** w,
 
   # The kernel's memory and policy, firmware tables, and power readings, which are a side channel.
   deny /proc/kcore r,
