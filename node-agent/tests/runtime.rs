@@ -12,6 +12,8 @@ mod attach;
 mod devices;
 #[path = "runtime/exec.rs"]
 mod exec;
+#[path = "runtime/hooks.rs"]
+mod hooks;
 #[path = "runtime/limits.rs"]
 mod limits;
 #[path = "runtime/nested_cgroups.rs"]

@@ -66,6 +66,9 @@ fn run(kernel: &Kernel, arguments: &[String]) -> Result<(), Failure> {
     let scratch = Scratch::new(&cache().join("vm"))?;
     let tools = Tools::unpack()?;
 
+    // The guest has no runc to compare hooks with.
+    let arguments = &[arguments, &["--skip=hooks::generated_".to_owned()]].concat();
+
     let run_suite = |suite: &Program| {
         let programs: Vec<_> = shims.iter().chain([suite]).collect();
         let guest = guest::make(

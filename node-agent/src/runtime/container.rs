@@ -317,7 +317,7 @@ fn run_hooks(
         return Ok(());
     }
 
-    hooks::run(launch, &prepared.root, child)
+    hooks::run(launch, prepared, child)
         .map_err(|error| StartError::new(Stage::Mount, error.to_string()))?;
     resume(release)
 }

@@ -102,7 +102,13 @@ const USERS: &[(&str, &[&str])] = &[
         "redis-tools",
         &["e2e examples::visits::", "e2e kubernetes::network::"],
     ),
-    ("runc", &["e2e kubernetes::node::containers::"]),
+    (
+        "runc",
+        &[
+            "e2e kubernetes::node::containers::",
+            "node-agent/runtime hooks::",
+        ],
+    ),
     ("skopeo", &[REGISTRY]),
     ("slirp4netns", &[ROOTLESS]),
     ("uidmap", &[ROOTLESS]),

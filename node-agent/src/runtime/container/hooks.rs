@@ -24,17 +24,19 @@ use serde_json::json;
 
 use super::filesystems::attach;
 use super::oci::{self, bundle};
+use super::prepare::Prepared;
 use super::volumes::clone_tree_at;
 use super::{Launch, streams};
 use crate::runtime::limits::HOOKS_TIMEOUT;
-use crate::runtime::plan::Hook;
+use crate::runtime::plan::{Hook, Moment};
 use crate::runtime::sys::{
     Child, MountAttributes, run_as_with_capabilities, set_mount_attributes,
     unshare_mounts_of_thread,
 };
 
-/// `root` is the container's root, which `child` has attached in its mount namespace.
-pub(super) fn run(launch: &Launch<'_>, root: &OwnedFd, child: &Child) -> io::Result<()> {
+/// `child` has attached the prepared root in its mount namespace.
+pub(super) fn run(launch: &Launch<'_>, prepared: &Prepared, child: &Child) -> io::Result<()> {
+    let root = &prepared.root;
     let enter_child = || {
         move_into_thread_name_spaces(child.pidfd.as_fd(), ThreadNameSpaceType::MOUNT)
             .map_err(io::Error::from)
@@ -46,7 +48,7 @@ pub(super) fn run(launch: &Launch<'_>, root: &OwnedFd, child: &Child) -> io::Res
     })?;
     let hooked = away(launch, || {
         unshare_mounts_of_thread()?;
-        run_on(launch, &tree, child.pid)?;
+        run_on(launch, prepared, &tree, child.pid)?;
         clone_tree_at(tree.as_fd())
     })?;
 
@@ -66,9 +68,15 @@ fn away<T>(launch: &Launch<'_>, task: impl FnOnce() -> io::Result<T>) -> io::Res
     outcome
 }
 
-fn run_on(Launch { plan, mounts, .. }: &Launch<'_>, root: &OwnedFd, pid: u32) -> io::Result<()> {
+fn run_on(launch: &Launch<'_>, prepared: &Prepared, root: &OwnedFd, pid: u32) -> io::Result<()> {
+    let Launch { plan, mounts, .. } = launch;
     let directory = bundle::create(plan, root)?;
-    let config = json!({"ociVersion": bundle::VERSION, "root": {"path": directory.join("rootfs")}});
+    let config = json!({
+        "ociVersion": bundle::VERSION,
+        "root": {"path": directory.join("rootfs")},
+        // NVIDIA's older hook reads the container's variables here.
+        "process": bundle::process(plan, prepared)?,
+    });
     std::fs::write(directory.join("config.json"), config.to_string())?;
 
     let state = json!({
@@ -116,8 +124,13 @@ fn command(hook: &Hook, directory: &Path, state_file: &Path) -> io::Result<Comma
             .env_clear()
             .envs(hook.env.iter().filter_map(|entry| entry.split_once('=')));
     }
+
+    let working_directory = match hook.moment {
+        Moment::Prestart | Moment::CreateRuntime => directory.to_owned(),
+        Moment::CreateContainer => directory.join("rootfs"),
+    };
     command
-        .current_dir(directory)
+        .current_dir(working_directory)
         .stdin(File::open(state_file)?)
         .stdout(Stdio::null());
     Ok(command)

@@ -122,7 +122,10 @@ fn device(device: &Device) -> (Value, Value) {
     )
 }
 
-fn process(plan: &ContainerPlan, prepared: &Prepared) -> io::Result<Value> {
+pub(in crate::runtime::container) fn process(
+    plan: &ContainerPlan,
+    prepared: &Prepared,
+) -> io::Result<Value> {
     let capabilities = plan
         .capabilities
         .names_within(rustix::thread::capabilities(None)?.permitted.bits());
