@@ -36,7 +36,7 @@ use crate::commands::operate::{
 use crate::commands::run::node_agent::data_plane;
 use crate::commands::run::{control, dev, kube_apiserver, node_agent, proxy, server, store, up};
 use crate::commands::{completion, man_pages, nearby};
-use crate::process::{allocator, config_file, logging, signals};
+use crate::process::{allocator, config_file, logging, signals, spellings};
 
 /// An etcd, a Kubernetes API and the machine that runs your commands, in one program.
 #[derive(Parser)]
@@ -185,7 +185,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         kontiki_connections::raise_descriptor_limit();
     }
 
-    let arguments = match config_file::expand(arguments, Arguments::command) {
+    let arguments = match complete(arguments) {
         Ok(arguments) => arguments,
         Err(error) => {
             print_error(&error);
@@ -260,6 +260,15 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
     }))
 }
 
+/// The command line as clap takes it, with the entries of the configuration file.
+fn complete(words: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
+    let program = Arguments::command();
+
+    let words = spellings::names(words, &program);
+    let words = config_file::expand(words, Arguments::command)?;
+    Ok(spellings::values(words, &program))
+}
+
 /// Fails if `kontiki server` would refuse this configuration file.
 fn check_server_config(file: &Path) -> anyhow::Result<()> {
     let words = [
@@ -270,7 +279,7 @@ fn check_server_config(file: &Path) -> anyhow::Result<()> {
     ];
     let words = words.map(OsString::from).to_vec();
 
-    match Arguments::try_parse_from(config_file::expand(words, Arguments::command)?)?.command {
+    match Arguments::try_parse_from(complete(words)?)?.command {
         Command::Server(arguments) => arguments.check_settings(),
         _ => unreachable!("the words name `server`"),
     }

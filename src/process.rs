@@ -6,3 +6,4 @@ pub mod logging;
 pub mod notify;
 pub mod program_text;
 pub mod signals;
+pub mod spellings;

@@ -98,6 +98,13 @@ pub fn etcd_default() {
 
 /// Logs plain text to standard error.
 pub fn text(level: &str) -> Result<()> {
+    // etcd's logger knows both names.
+    let level = if level.eq_ignore_ascii_case("warning") {
+        "warn"
+    } else {
+        level
+    };
+
     // A filter would take any other word for the name of a module, and log nothing.
     let is_level = level.contains([',', '='])
         || level.parse::<LevelFilter>().is_ok()

@@ -9,6 +9,7 @@ pub mod fuzz;
 pub mod invalid;
 pub mod jwt;
 pub mod labels;
+pub mod literal;
 pub mod metrics;
 pub mod names;
 pub mod quantity;

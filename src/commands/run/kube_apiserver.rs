@@ -15,6 +15,7 @@ use kontiki_auth::admission::{OPTIONAL_PLUGINS, PLUGINS};
 use kontiki_auth::pki::GivenTls;
 use kontiki_control::server::{ControlConfig, ControlPlane};
 use kontiki_control::storage::Storage;
+use kontiki_encodings::literal;
 use kontiki_rules::network::Networks;
 use kontiki_rules::parts::{Disabled, Part};
 use tokio::sync::watch;
@@ -51,9 +52,6 @@ const ABSENT: [&str; 14] = [
     "PodNodeSelector",
     "PodTolerationRestriction",
 ];
-
-/// Go's spellings.
-const TRUE: [&str; 6] = ["true", "True", "TRUE", "t", "T", "1"];
 
 /// Kontiki's API server for envtest, without controllers. See `kontiki dev envtest`.
 #[derive(Parser, Debug)]
@@ -157,7 +155,7 @@ impl Arguments {
     fn check(&self) -> Result<()> {
         let privileged = self.allow_privileged.as_deref();
         ensure!(
-            privileged.is_none_or(|value| TRUE.contains(&value)),
+            privileged.is_none_or(|value| literal::boolean(value) == Some(true)),
             "--allow-privileged: only true is supported"
         );
 

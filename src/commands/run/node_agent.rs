@@ -40,6 +40,7 @@ use self::footprint::Footprint;
 use super::joining::Join;
 use crate::commands::operate::image;
 use crate::process::address::{LostAddress, restart_on_move};
+use crate::process::spellings::{seconds, whole_seconds};
 use crate::process::{config_file, logging, notify, program_text, signals};
 
 /// The kubelet's port, at which API servers connect.
@@ -177,12 +178,12 @@ pub struct Arguments {
     minimum_image_ttl_duration: Option<Duration>,
     /// Seconds between renewals of the node's Lease [default: 1. Without --lease-duration, up to 10
     /// when a cluster of more than 100 nodes asks for it].
-    #[arg(long)]
+    #[arg(long, value_parser = seconds)]
     lease_renew: Option<f64>,
     /// Seconds without a renewal after which the Lease expires. The node then stops the pods of
     /// StatefulSets that ask for fencing, so that the cluster can start them on other nodes
     /// [default: four renewals, or 4 with a --lease-renew of up to 2].
-    #[arg(long)]
+    #[arg(long, value_parser = whole_seconds::<u64>)]
     lease_duration: Option<u64>,
     /// Image to import at startup: NAME=PATH of a rootfs tar, docker archive or OCI layout.
     /// Repeatable.
@@ -193,7 +194,7 @@ pub struct Arguments {
     #[command(flatten)]
     upgrade: crate::upgrade::endpoint::Flags,
     /// Seconds that pods get to stop when systemd shuts the machine down; 0 leaves them to systemd.
-    #[arg(long, default_value_t = 30)]
+    #[arg(long, default_value_t = 30, value_parser = whole_seconds::<u32>)]
     shutdown_grace_period: u32,
     /// Run the static pods whose manifests are in this directory.
     #[arg(long, value_name = "DIR")]

@@ -83,13 +83,14 @@ impl LogSettings {
             false => None,
         };
 
-        let level = match values.text("log-level") {
+        let level_name = values.text("log-level");
+        let level = match level_name.to_ascii_lowercase().as_str() {
             "debug" => LogLevel::Debug,
             "info" | "" => LogLevel::Info,
-            "warn" => LogLevel::Warn,
+            "warn" | "warning" => LogLevel::Warn,
             "error" => LogLevel::Error,
             "dpanic" | "panic" | "fatal" => LogLevel::Fatal,
-            other => return Err(ConfigError(format!("unrecognized level: {other:?}"))),
+            _ => return Err(ConfigError(format!("unrecognized level: {level_name:?}"))),
         };
         let format = match values.text("log-format") {
             "json" | "" => LogFormat::Json,
@@ -243,6 +244,10 @@ mod tests {
 
     #[test]
     fn levels_and_formats_are_those_of_zap() {
+        assert_eq!(
+            settings(&[("log-level", "WARNING")]).unwrap().level,
+            LogLevel::Warn
+        );
         assert_eq!(
             settings(&[("log-level", "panic")]).unwrap().level,
             LogLevel::Fatal

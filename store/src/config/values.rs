@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kontiki_encodings::literal;
+
 use super::duration;
 use super::flags::{self, Class, Flag, Kind};
 use crate::url::Url;
@@ -39,10 +41,11 @@ impl Values {
         if flag.class != Class::Silent {
             check(flag.kind, text)?;
         }
+
         self.given.insert(
             flag.name,
             Given {
-                text: text.to_owned(),
+                text: canonical(flag.kind, text),
                 origin,
             },
         );
@@ -152,6 +155,8 @@ fn read<T>(name: &str, value: Result<T, String>) -> T {
 /// # Errors
 /// The reason, in the words of Go's flag package.
 pub fn check(kind: Kind, text: &str) -> Result<(), String> {
+    let text = canonical(kind, text);
+    let text = text.as_str();
     let number = |ok: bool| {
         if ok {
             Ok(())
@@ -172,11 +177,16 @@ pub fn check(kind: Kind, text: &str) -> Result<(), String> {
     }
 }
 
+/// Integers are kept in decimal, whichever of Go's spellings was given.
+fn canonical(kind: Kind, text: &str) -> String {
+    let is_integer = matches!(kind, Kind::Unsigned | Kind::Unsigned32 | Kind::Signed);
+    match literal::decimal(text) {
+        Some(decimal) if is_integer => decimal,
+        _ => text.to_owned(),
+    }
+}
+
 /// Accepts what Go's `strconv.ParseBool` accepts.
 pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err("parse error".to_owned()),
-    }
+    literal::boolean(text).ok_or_else(|| "parse error".to_owned())
 }

@@ -95,7 +95,7 @@ impl Plugin for ServiceAccount {
         let annotations = typed::metadata(&account).annotations();
         let enforces = annotations.get(ENFORCE_ANNOTATION).unwrap_or_default();
         // What Go's `ParseBool` takes for true.
-        if !matches!(enforces, "1" | "t" | "T" | "true" | "True" | "TRUE") {
+        if kontiki_encodings::literal::boolean(enforces) != Some(true) {
             return Ok(());
         }
         secret_error(spec, core_v1::ServiceAccount::of(&account))

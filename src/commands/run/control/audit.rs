@@ -21,8 +21,8 @@ pub struct Settings {
     /// Write audit events to this file, or to standard output for `-`.
     #[arg(long, value_name = "FILE", requires = "audit_policy_file")]
     audit_log_path: Option<PathBuf>,
-    /// Rotate the audit log at this size.
-    #[arg(long, value_name = "MEGABYTES", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Rotate the audit log at this size; 0 never rotates it.
+    #[arg(long, value_name = "MEGABYTES", default_value_t = 100)]
     audit_log_maxsize: u32,
     /// Number of rotated audit logs to keep; 0 keeps all.
     #[arg(long, value_name = "FILES", default_value_t = 0)]
@@ -49,8 +49,13 @@ impl Settings {
             }));
         }
 
+        let size_max_mb = match self.audit_log_maxsize {
+            // No disk is that large.
+            0 => u32::MAX,
+            size => size,
+        };
         let rotation = LogRotation {
-            size_max_mb: self.audit_log_maxsize.into(),
+            size_max_mb: size_max_mb.into(),
             age_max_days: self.audit_log_maxage,
             backups_max: self.audit_log_maxbackup,
             local_time: false,

@@ -12,6 +12,8 @@ use kontiki_encodings::duration;
 use kontiki_rules::network::{Network, Networks};
 use kontiki_rules::parts::{Disabled, Part};
 
+use crate::process::spellings::whole_seconds;
+
 const API_ADDRESS: &str = "api-address";
 const POOL: &str = "load-balancer-pool";
 const NODE_GRACE: &str = "node-grace";
@@ -51,12 +53,12 @@ pub struct Settings {
     /// Seconds without a heartbeat after which a node becomes NotReady. After a start or an outage
     /// of the servers, nodes get at least 40 to return [default: 4, and up to 40 with more than 100
     /// nodes].
-    #[arg(long, help_heading = HEADING)]
+    #[arg(long, help_heading = HEADING, value_parser = whole_seconds::<u64>)]
     node_grace: Option<u64>,
     /// Seconds before pods without their own toleration are evicted from a node that is NotReady.
     /// Pods with local volumes stay [default: 0 for replicas that another node can take, 300 for
     /// all other pods].
-    #[arg(long, help_heading = HEADING)]
+    #[arg(long, help_heading = HEADING, value_parser = whole_seconds::<i64>)]
     unreachable_toleration: Option<i64>,
     /// MiB of the store for the changes that `kontiki history` shows, up to a sixteenth of its
     /// quota. 0 keeps none [default: 96].

@@ -9,6 +9,7 @@ use kontiki_data_dir::durable;
 use serde::{Deserialize, Serialize};
 
 use super::ports::Ports;
+use crate::process::spellings::whole_seconds;
 
 const SERVERS: u16 = 3;
 const AGENTS: u16 = 2;
@@ -39,7 +40,7 @@ pub struct Shape {
     pub image: Vec<ImageFile>,
     /// Seconds without a heartbeat after which a node becomes NotReady [default: 4, and up to 40
     /// with more than 100 nodes].
-    #[arg(long)]
+    #[arg(long, value_parser = whole_seconds::<u64>)]
     pub node_grace: Option<u64>,
     /// A flag for each `kontiki server`, such as --server-flag=--disable=ingress. Repeatable.
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
