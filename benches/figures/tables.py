@@ -57,6 +57,7 @@ KUBERNETES: list[Source] = [
     ("Run 20 Deployments of 50 pods with Services on 100 nodes", "rollout", "run 1000 pods on 100 nodes", "time"),
     ("Roll them to a new version", "rollout", "roll them to a new version", "time"),
     ("Memory after that", "rollout", "memory of servers after that", "all"),
+    ("Events stored by then, per pod", "rollout", "Events after that", "per pod"),
     ("CPU when idle without nodes", "api", "CPU of idle servers", "CPU"),
     ("Memory then", "api", "memory of idle servers", "all"),
 ]
@@ -171,7 +172,7 @@ def quantity(value: float, unit: str) -> str:
         value, unit = value / 1000, "ms"
 
     rounded = float(f"{value:.3g}")
-    return f"{rounded:,g}{'' if unit.startswith('/') else ' '}{unit}"
+    return f"{rounded:,g}{'' if unit.startswith('/') else ' '}{unit}".rstrip()
 
 
 def table(head: str, rows: Iterable[list[str]]) -> str:

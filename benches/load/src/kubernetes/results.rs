@@ -62,13 +62,17 @@ impl Figure {
     }
 
     /// More is better.
-    pub(crate) fn rate(measure: &'static str, per_second: f64) -> Self {
+    pub(crate) fn gain(measure: &'static str, value: f64, unit: &'static str) -> Self {
         Self {
             measure,
-            unit: "/s",
-            value: per_second,
+            unit,
+            value,
             higher_is_better: true,
         }
+    }
+
+    pub(crate) fn rate(measure: &'static str, per_second: f64) -> Self {
+        Self::gain(measure, per_second, "/s")
     }
 }
 

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use kontiki_encodings::duration;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::admission::{self, Admission};
@@ -162,6 +164,7 @@ async fn deployments(
         &before,
     )?;
     turn.report_memory(format!("memory of servers after that{variant}"))?;
+    report_events(turn, format!("Events after that{variant}"), pods).await?;
     if !variant.is_empty() {
         api::create(
             turn,
@@ -171,6 +174,22 @@ async fn deployments(
         .await?;
     }
     nodes.shared.check()
+}
+
+/// Control planes drop Events when they are busy, and one that drops more has less to write.
+async fn report_events(turn: &Turn<'_>, what: String, pods: u32) -> Result<()> {
+    #[derive(Deserialize)]
+    struct List {
+        items: Vec<IgnoredAny>,
+    }
+
+    // Events are written after what they report.
+    turn.settle().await?;
+    let events: List = turn.client.read(&turn.path("events")).await?;
+
+    let per_pod = events.items.len() as f64 / f64::from(pods);
+    turn.report(what, [Figure::gain("per pod", per_pod, "")]);
+    Ok(())
 }
 
 async fn growth(turn: &Turn<'_>, fleet: Fleet, options: &Options) -> Result<()> {
