@@ -17,11 +17,6 @@ const UNSERVED_FIELDS: &[(&str, &str, &str)] = &[
         "an agent asks for the limit only when the driver registers",
     ),
     (
-        "CSIDriver",
-        "spec.preventPodSchedulingIfMissing",
-        "the scheduler does not read it",
-    ),
-    (
         "CronJob",
         "spec.jobTemplate.spec.scheduling",
         "each pod is scheduled by itself",
@@ -85,7 +80,6 @@ fn has(object: &Value, path: &str) -> bool {
     let value = path.split('.').fold(object, |parent, field| &parent[field]);
     !value.is_null()
         && *value != 0
-        && value.as_bool() != Some(false)
         && *value != ""
         && value.as_array().is_none_or(|list| !list.is_empty())
 }
@@ -98,13 +92,12 @@ mod tests {
     const DOCUMENT: &str = include_str!("../../../../docs/reference/kubernetes.md");
 
     #[test]
-    fn a_switch_without_effect_gets_a_warning_only_if_it_is_on() {
-        let preventing = |is_on: bool| {
-            let driver = format!("{{spec: {{preventPodSchedulingIfMissing: {is_on}}}}}");
-            warnings(&Unserved, &Cluster::default(), "csidrivers", &driver)
-        };
-        assert_eq!(preventing(false), "");
-        assert!(preventing(true).starts_with("spec.preventPodSchedulingIfMissing has no effect"));
+    fn a_switch_that_the_scheduler_obeys_gets_no_warning() {
+        let driver = "{spec: {preventPodSchedulingIfMissing: true}}";
+
+        let warned = warnings(&Unserved, &Cluster::default(), "csidrivers", driver);
+
+        assert_eq!(warned, "");
     }
 
     #[test]
