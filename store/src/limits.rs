@@ -149,7 +149,13 @@ pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const PEER_KEY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of the probes on the control lane to each member.
 pub const PEER_PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// The other lanes are probed in one round of this many while they are idle.
+/// A round of probes starts up to this much earlier, if it can leave with a heartbeat.
+pub(crate) const PEER_PROBE_EARLY: Duration = Duration::from_millis(30);
+/// After such a round, the next one waits this much longer for a heartbeat. tokio wakes up as much
+/// as 64 ms before a timer of this length is due, which would undo the gain.
+pub(crate) const PEER_PROBE_LATE: Duration = Duration::from_millis(64);
+/// Idle data lanes are probed in one round of this many, and so is another follower while no member
+/// has any trouble.
 pub const PEER_PROBE_ROUNDS: u64 = 4;
 /// Time without an answer to a probe, to which round trips are added, after which a connection is
 /// replaced.

@@ -3,7 +3,7 @@
 //!
 //! A seed decides everything: the cluster and its limits ([`plan`]), the [`faults`], the
 //! [`clients`]' requests, and the order of all tasks ([`executor`]). `crate::io` leads here while a
-//! simulation runs on the current thread. `docs/reference/guarantees.md` says what is checked and
+//! simulation runs on the current thread. `docs/design/simulator.md` says what is checked and
 //! what is not covered.
 
 use std::cell::RefCell;

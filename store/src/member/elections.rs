@@ -144,6 +144,9 @@ impl Elections {
                 && raft.membership.membership().nodes().nth(1).is_some()
             {
                 self.replica.raft.send_heartbeat().await;
+                self.contact.beat.notify_waiters();
+            } else if is_beat {
+                self.contact.beat.notify_waiters();
             }
 
             self.contact

@@ -28,6 +28,8 @@ pub(super) struct Contact {
     resumed: Notify,
     /// Wakes the election timer while the thread is awake anyway.
     pub(super) heartbeat: Notify,
+    /// The election timer has sent or received a heartbeat, with which probes may leave.
+    pub(super) beat: Notify,
     /// What the election timer knows; times in milliseconds.
     silence: AtomicU64,
     width: AtomicU32,
@@ -41,6 +43,7 @@ impl Contact {
             heard: AtomicU64::new(0),
             resumed: Notify::new(),
             heartbeat: Notify::new(),
+            beat: Notify::new(),
             silence: AtomicU64::new(0),
             width: AtomicU32::new(0),
             allowance: AtomicU64::new(0),

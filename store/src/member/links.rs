@@ -17,6 +17,9 @@ use crate::limits::{
     PATH_TESTS_BEFORE_WARNING, PEER_ROUND_TRIP_MAX, PEER_SILENCE,
 };
 
+/// The round trip is the median of this many.
+const SAMPLES: usize = 3;
+
 /// For each member that has reported, the members to which its calls do not get through.
 pub(super) type Reports = BTreeMap<MemberId, BTreeSet<MemberId>>;
 
@@ -26,7 +29,7 @@ pub(super) struct Links(Mutex<BTreeMap<MemberId, Link>>);
 #[derive(Default)]
 pub(super) struct Link {
     /// The latest round trips, newest first.
-    samples: Option<[Duration; 3]>,
+    samples: Option<[Duration; SAMPLES]>,
     /// The shortest recent round trip: the distance without any queue.
     base: Option<Duration>,
     /// When the first probe since the last answer was started.
@@ -64,7 +67,7 @@ impl Link {
     }
 
     pub(super) fn record(&mut self, round_trip: Duration, report: &Report) {
-        let [newest, older, _] = self.samples.unwrap_or([round_trip; 3]);
+        let [newest, older, _] = self.samples.unwrap_or([round_trip; SAMPLES]);
         self.samples = Some([round_trip, newest, older]);
         self.unanswered_since = None;
         self.answers += 1;
@@ -101,6 +104,14 @@ impl Link {
     /// The longest delay that distance and jitter explain.
     pub(super) fn delay_max(&self) -> Duration {
         3 * self.base.unwrap_or(PEER_ROUND_TRIP_MAX) + CONGESTION_DELAY
+    }
+
+    /// Whether the round trip is known, and the last probe was answered without a delay.
+    pub(super) fn is_prompt(&self) -> bool {
+        self.answers >= SAMPLES as u64
+            && self.unanswered_since.is_none()
+            && self.latest() <= self.delay_max()
+            && !self.is_disk_stalled
     }
 
     pub(super) fn time_limit(&self) -> Duration {

@@ -4,6 +4,8 @@
 //! the other lanes it queues behind data, so a late answer means a busy link or a broken one. A
 //! *path test* tells which: it sends a message of several packets over a connection of its own.
 
+mod schedule;
+
 use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, OnceLock};
 
@@ -12,6 +14,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::watch;
 
+use self::schedule::Rounds;
 use super::congestion;
 use super::copies::Copies;
 use super::laggards::Laggards;
@@ -23,7 +26,7 @@ use super::rollback::Rollback;
 use super::succession::Succession;
 use crate::ids::MemberId;
 use crate::io::task::FuturesUnordered;
-use crate::io::time::{Instant, Ticks, sleep};
+use crate::io::time::{Instant, sleep};
 use crate::limits::{
     DISK_STALL, PATH_MESSAGE_ROUND_TRIPS, PATH_TEST_BYTES, PATH_TEST_ROUND_TRIPS,
     PEER_PROBE_INTERVAL, PEER_PROBE_ROUNDS,
@@ -80,8 +83,7 @@ impl Probes {
     }
 
     pub(super) async fn run(&self) {
-        // One timer for all probes, so that an idle member wakes up rarely.
-        let mut ticks = Ticks::new(PEER_PROBE_INTERVAL);
+        let mut rounds = Rounds::new();
         let mut running = Running::default();
         let mut succession = Succession::new(&self.replica, &self.contact);
         let mut laggards = Laggards::default();
@@ -90,12 +92,17 @@ impl Probes {
             let others = self.others();
             self.replica.links.retain(&others);
             self.publish_connected(others.len() + 1);
+
+            let is_full_round = round.is_multiple_of(PEER_PROBE_ROUNDS);
+            let only = if is_full_round {
+                None
+            } else {
+                self.leader_of_calm_cluster(&others, &running)
+            };
             for member in others {
-                self.check(
-                    member,
-                    round.is_multiple_of(PEER_PROBE_ROUNDS),
-                    &mut running,
-                );
+                if only.is_none_or(|leader| member == leader) {
+                    self.check(member, is_full_round, &mut running);
+                }
             }
             succession.yield_to_better_leader();
             laggards.withhold_announcements(&self.replica);
@@ -105,7 +112,7 @@ impl Probes {
                     biased;
                     () = self.replica.stop.cancelled() => return,
                     Some(done) = running.futures.next() => running.checks.remove(&done),
-                    () = ticks.tick() => break,
+                    () = rounds.next(&self.contact.beat) => break,
                 };
             }
         }
@@ -121,6 +128,28 @@ impl Probes {
         let now = reports.values().all(BTreeSet::is_empty).then_some(members);
         self.connected
             .send_if_modified(|known| std::mem::replace(known, now) != now);
+    }
+
+    /// The leader, if this member follows it and sees no sign of trouble. Links between followers
+    /// matter only for the choice of another leader, and the leader reports a follower that has
+    /// fallen silent.
+    fn leader_of_calm_cluster(
+        &self,
+        others: &[MemberId],
+        running: &Running<'_>,
+    ) -> Option<MemberId> {
+        let leadership = *self.replica.leadership.borrow();
+        let leader = leadership.leader.filter(|_| !leadership.is_self)?;
+
+        let is_sound = |member: &MemberId| {
+            let control = self.replica.client(*member, Lane::Control);
+            control.is_some_and(|control| control.is_connected())
+                && self.replica.links.to(*member).is_prompt()
+        };
+        let is_calm = running.checks.is_empty()
+            && self.connected.borrow().is_some()
+            && others.iter().all(is_sound);
+        is_calm.then_some(leader)
     }
 
     fn others(&self) -> Vec<MemberId> {
