@@ -8,6 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kontiki_control::polling;
+
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 pub const FILE: &str = "ballast";
@@ -49,7 +51,7 @@ pub async fn keep(data_dir: PathBuf) {
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || create(&dir)).await {
             tracing::debug!(%error, "cannot reserve disk space");
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        polling::tick(CHECK_INTERVAL).await;
     }
 }
 

@@ -28,6 +28,8 @@ use tokio::time::{sleep, timeout};
 use crate::net;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// While all servers are healthy, their list is read in one round of this many.
+const LIST_ROUNDS: u64 = 5;
 /// Timeout of a health check, and of connecting to a server.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections to a server are closed once it has been unhealthy for this long, if another one is
@@ -133,7 +135,7 @@ impl Failover {
     }
 
     async fn check_servers(&self) {
-        loop {
+        for round in 0_u64.. {
             let servers = self.servers.borrow().clone();
             join_all(servers.iter().map(|server| server.check())).await;
             if let Some(healthy) = servers.iter().find(|server| server.is_healthy()) {
@@ -141,8 +143,11 @@ impl Failover {
                     .iter()
                     .filter(|server| server.is_lost())
                     .for_each(|server| server.disconnect.notify_waiters());
+
+                let is_list_due = round.is_multiple_of(LIST_ROUNDS)
+                    || servers.iter().any(|server| !server.is_healthy());
                 // Credentials that may not read the list leave only the configured servers.
-                if let Ok(listed) = healthy.listed_servers().await {
+                if is_list_due && let Ok(listed) = healthy.listed_servers().await {
                     self.follow(&listed);
                 }
             }

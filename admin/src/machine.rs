@@ -5,6 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSo
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
+use kontiki_control::polling;
+
 use anyhow::{Context, Result};
 
 /// Documentation addresses (RFC 5737, RFC 3849): no network has them, so they take the default
@@ -95,7 +97,11 @@ pub async fn wait_during(period: Range<SystemTime>) {
         }
 
         let left = period.end.duration_since(now).unwrap_or_default();
-        tokio::time::sleep(left.min(CLOCK_INTERVAL) + Duration::from_millis(1)).await;
+        if left > CLOCK_INTERVAL {
+            polling::tick(CLOCK_INTERVAL).await;
+        } else {
+            tokio::time::sleep(left + Duration::from_millis(1)).await;
+        }
     }
 }
 

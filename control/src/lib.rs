@@ -33,6 +33,7 @@ pub mod join;
 pub mod limits;
 pub mod local_member;
 pub mod plan;
+pub mod polling;
 pub mod rotation;
 pub mod secrets;
 pub mod server;

@@ -102,7 +102,7 @@ impl<'a> ObjectKey<'a> {
         }
     }
 
-    fn storage_key(&self) -> String {
+    pub(super) fn storage_key(&self) -> String {
         format!(
             "/registry/{}/{}",
             self.kind.storage_prefix,

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::limits::NODE_COUNT_INTERVAL;
 use crate::local_member::LocalMember;
+use crate::polling;
 use crate::storage::{Storage, prefix_end};
 
 const KEY: &str = "/kontiki/node-pace";
@@ -105,7 +106,7 @@ impl Announcer {
                 if *leadership.borrow() {
                     self.choose(&storage, term, may_stretch).await;
                 }
-                tokio::time::sleep(NODE_COUNT_INTERVAL).await;
+                polling::tick(NODE_COUNT_INTERVAL).await;
             }
         };
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_auth::pki::encryption::keyring::Keyring;
+use kontiki_auth::pki::encryption::keyring::{Keyring, Stamp};
 use kontiki_auth::pki::store::StoreAuthority;
 use kontiki_auth::pki::{ClusterPki, PkiError};
 use tokio::sync::watch;
@@ -20,7 +20,7 @@ use crate::apiserver::api::Api;
 use crate::local_member::LocalMember;
 use crate::storage::encryption::{Configuration, Keys};
 use crate::storage::{Storage, StoreWatch, encryption};
-use crate::{clock, limits};
+use crate::{clock, limits, polling};
 
 /// Keys by name, each as the text of its file.
 type Parcel = BTreeMap<String, String>;
@@ -36,6 +36,8 @@ pub(crate) struct Follower {
     store_authority: Option<StoreAuthority>,
     /// As of the last pass.
     keyring: Keyring,
+    /// Of the files from which the keyring was read.
+    keyring_stamp: Stamp,
     /// While this server asks for keys.
     recipient: Option<Recipient>,
     /// Until this Unix time, nothing is left to do unless the store or the keyring changes.
@@ -67,6 +69,7 @@ impl Follower {
         } = settings;
         let store_authority =
             peer_certificate_lifetime.map(|lifetime| StoreAuthority::new(&folder, lifetime));
+        let keyring_stamp = Stamp::of(&folder);
         let keyring = Keyring::read(&folder)?;
         let mut follower = Self {
             storage,
@@ -76,6 +79,7 @@ impl Follower {
             member,
             store_authority,
             keyring,
+            keyring_stamp,
             recipient: None,
             idle_until_s: 0,
         };
@@ -147,19 +151,20 @@ impl Follower {
     /// Waits until there may be something to do.
     async fn wait(&mut self, watch: &mut Option<StoreWatch>) {
         while let Some(open) = watch {
-            match tokio::time::timeout(limits::ROTATION_INTERVAL, open.next()).await {
-                Ok(Ok(batch)) if batch.is_progress => {}
-                Ok(Ok(_)) => return,
-                Ok(Err(_)) => *watch = None,
-                Err(_) if clock::unix_s() < self.idle_until_s && self.has_same_keyring() => {}
-                Err(_) => return,
+            tokio::select! {
+                batch = open.next() => match batch {
+                    Ok(batch) if batch.is_progress => {}
+                    Ok(_) => return,
+                    Err(_) => *watch = None,
+                },
+                () = polling::tick(limits::ROTATION_INTERVAL) => if !self.is_idle() { return },
             }
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 
-    fn has_same_keyring(&self) -> bool {
-        Keyring::read(&self.folder).is_ok_and(|keyring| keyring.text() == self.keyring.text())
+    fn is_idle(&self) -> bool {
+        clock::unix_s() < self.idle_until_s && Stamp::of(&self.folder) == self.keyring_stamp
     }
 
     async fn pass(&mut self, leader: Option<&mut Leader>) -> Result<(), RotationError> {
@@ -213,6 +218,7 @@ impl Follower {
     }
 
     fn follow_encryption(&mut self, state: &State) -> Result<(), PkiError> {
+        self.keyring_stamp = Stamp::of(&self.folder);
         self.keyring = Keyring::read(&self.folder)?;
         // Without the new primary key, the keyring stays as it is.
         if let Some(names) = &state.key_names

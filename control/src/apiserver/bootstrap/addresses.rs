@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{create_if_absent, create_kubernetes_service, system};
 use crate::apiserver::api::{Api, ObjectKey, WriteOptions, core_kind};
-use crate::limits;
+use crate::{limits, polling};
 
 /// Prefix under which running servers register their addresses.
 pub(crate) const SERVERS: &str = "/kontiki/servers/";
@@ -42,19 +42,27 @@ pub(crate) struct Registration {
     pub withdrawn: CancellationToken,
 }
 
+/// All that decides whether the endpoints of the Service are right.
+#[derive(PartialEq, Eq)]
+struct Observed {
+    servers: BTreeSet<SocketAddr>,
+    endpoints_revision: Option<i64>,
+    slice_revisions: Vec<i64>,
+}
+
 impl Registration {
     /// Never returns.
     pub(super) async fn keep(&self) {
         let renewing = async {
+            let mut published = None;
             loop {
-                let pause = match self.renew().await {
-                    Ok(()) => RENEW_INTERVAL,
+                match self.renew(&mut published).await {
+                    Ok(()) => polling::tick(RENEW_INTERVAL).await,
                     Err(error) => {
                         tracing::debug!(%error, "cannot update the servers' addresses");
-                        RETRY_INTERVAL
+                        tokio::time::sleep(RETRY_INTERVAL).await;
                     }
-                };
-                tokio::time::sleep(pause).await;
+                }
             }
         };
 
@@ -63,7 +71,8 @@ impl Registration {
         std::future::pending().await
     }
 
-    async fn renew(&self) -> Result<(), ApiError> {
+    /// `published` is the state in which the endpoints were last made right.
+    async fn renew(&self, published: &mut Option<Observed>) -> Result<(), ApiError> {
         let storage = self.api.storage();
         for address in std::iter::once(self.address.to_string()).chain(self.named.clone()) {
             let own = format!("{SERVERS}{address}");
@@ -79,7 +88,13 @@ impl Registration {
                 .await?;
         }
 
-        self.publish().await?;
+        // Even a write that changes nothing passes admission and validation, which is most of
+        // the code that an idle server would run.
+        let observed = self.observe().await?;
+        if published.as_ref() != Some(&observed) {
+            self.publish().await?;
+            *published = Some(observed);
+        }
 
         // Somebody may have deleted it, by mistake or to move it to another range.
         if self
@@ -90,6 +105,22 @@ impl Registration {
             create_kubernetes_service(&self.api, self.address.port()).await?;
         }
         Ok(())
+    }
+
+    async fn observe(&self) -> Result<Observed, ApiError> {
+        let key = ObjectKey::core("endpoints", Some("default"), "kubernetes");
+        let (endpoints, _) = self.api.storage().get(key.storage_key()).await?;
+
+        let slices = self.api.cache(kind("discovery.k8s.io", "endpointslices"));
+        slices.wait_ready().await?;
+        let slices = slices.within(Some("default"), None).into_iter();
+        let slices = slices.filter(|slice| slice.label(MANAGED_BY) == Some(US));
+
+        Ok(Observed {
+            servers: registered(&self.api).await?,
+            endpoints_revision: endpoints.map(|stored| stored.mod_revision),
+            slice_revisions: slices.map(|slice| slice.revision).collect(),
+        })
     }
 
     async fn publish(&self) -> Result<(), ApiError> {

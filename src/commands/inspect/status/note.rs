@@ -9,6 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::ballast;
 use kontiki_auth::pki;
 use kontiki_backup;
+use kontiki_control::polling;
 use kontiki_control::rotation;
 use kontiki_control::server::Running;
 use kontiki_control::storage::Storage;
@@ -75,7 +76,7 @@ impl Findings {
             ] {
                 finding.send_if_modified(|before| std::mem::replace(before, now) != *before);
             }
-            tokio::time::sleep(INTERVAL).await;
+            polling::tick(INTERVAL).await;
         }
     }
 }
@@ -119,7 +120,7 @@ pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings:
         member.set_note(serde_json::to_value(note).unwrap_or_default());
 
         tokio::select! {
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = polling::tick(INTERVAL) => {}
             Ok(()) = manifests.changed() => {}
             Ok(()) = undecryptable.changed() => {}
             Ok(()) = malformed.changed() => {}

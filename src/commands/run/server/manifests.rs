@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use kontiki_admin::manifest;
 use kontiki_admin::manifest::Object;
+use kontiki_control::polling;
 use kontiki_rules::backoff::Backoff;
 use tokio::sync::watch;
 
@@ -72,7 +73,7 @@ pub async fn follow(client: kube::Client, dir: PathBuf, errors: watch::Sender<Ve
 
         all_errors.truncate(ERRORS_SHOWN_MAX);
         errors.send_if_modified(|shown| std::mem::replace(shown, all_errors.clone()) != all_errors);
-        tokio::time::sleep(POLL_INTERVAL).await;
+        polling::tick(POLL_INTERVAL).await;
     }
 }
 

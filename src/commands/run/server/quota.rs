@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use kontiki_admin::quota::{DISARM_BELOW_PERCENT, NEAR_PERCENT};
 use kontiki_api::etcdserverpb as pb;
+use kontiki_control::polling;
 use kontiki_control::storage::Storage;
 use kontiki_store::command::Command;
 use kontiki_store::member::Member;
@@ -26,7 +27,7 @@ pub async fn relieve(member: Member, storage: Storage) {
         compacted: 0,
     };
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        polling::tick(CHECK_INTERVAL).await;
         if !member.leadership().borrow().is_self {
             continue;
         }

@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use kontiki_control::polling;
 use kontiki_store::member::Member;
 use tokio::sync::watch;
 
@@ -38,6 +39,6 @@ async fn await_outage(member: &Member) {
         if leadership.borrow().leader.is_some() {
             led_at = Instant::now();
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        polling::tick(POLL_INTERVAL).await;
     }
 }

@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use kontiki_encodings::{bytes, text};
@@ -19,6 +20,34 @@ use crate::pki::{PkiError, private_folder, write_private};
 
 pub const FILE: &str = "encryption.yaml";
 const COPY: &str = "encryption-copy.yaml";
+
+/// Changes whenever one of the keyring's files does, and is cheaper than reading them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stamp([Option<FileStamp>; 2]);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct FileStamp {
+    inode: u64,
+    size: u64,
+    /// Unlike the time of modification, `cp -p` cannot set this back.
+    changed_s: i64,
+    changed_ns: i64,
+}
+
+impl Stamp {
+    /// Take it before the keyring is read, so that a change in between is not missed.
+    pub fn of(folder: &Path) -> Self {
+        Self([FILE, COPY].map(|name| {
+            let metadata = std::fs::metadata(folder.join(name)).ok()?;
+            Some(FileStamp {
+                inode: metadata.ino(),
+                size: metadata.size(),
+                changed_s: metadata.ctime(),
+                changed_ns: metadata.ctime_nsec(),
+            })
+        }))
+    }
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keyring {

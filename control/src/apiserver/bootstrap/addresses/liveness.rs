@@ -23,6 +23,7 @@ use crate::limits::{
     SERVER_ADDRESS_TTL_S, SERVER_CONNECT_TIMEOUT, SERVER_DEAD_S, SERVER_HEARTBEAT_INTERVAL,
     SERVER_OVERDUE_S,
 };
+use crate::polling;
 
 /// The checks go on until a lease would have expired: a member may return without its server.
 const CALM_ROUNDS: u128 =
@@ -46,7 +47,7 @@ impl Registration {
             while is_calm(&mut members, &known) {
                 tokio::select! {
                     Ok(()) = members.changed() => {}
-                    () = sleep(RENEW_INTERVAL) => self.round(&mut known, Round::Heartbeat).await,
+                    () = polling::tick(RENEW_INTERVAL) => self.round(&mut known, Round::Heartbeat).await,
                 }
             }
 
