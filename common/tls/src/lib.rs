@@ -9,6 +9,8 @@
 //! [`unverified`] is the only place that accepts any certificate.
 
 mod files;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod key_pair;
 mod owner;
 mod path;
