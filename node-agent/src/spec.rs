@@ -4,9 +4,8 @@
 //! Volumes, devices, eviction and the pod's life cycle all read specs through this module.
 use std::path::{Component, Path, PathBuf};
 
-use k8s_openapi::api::core::v1::{
-    Container, ContainerPort, ContainerStatus, Pod, PodSpec, PodStatus,
-};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, PodStatus};
+use kontiki_rules::containers::is_sidecar;
 use kube::ResourceExt as _;
 
 pub(crate) mod apparmor;
@@ -35,19 +34,6 @@ pub fn spec_of(pod: &Pod) -> &PodSpec {
     pod.spec
         .as_ref()
         .expect("invariant: a pod that is bound to a node has a spec")
-}
-
-/// The host ports of main containers and sidecars. The scheduler reserves no others.
-pub(crate) fn host_ports(pod: &Pod) -> Vec<&ContainerPort> {
-    let containers = pod
-        .spec
-        .iter()
-        .flat_map(containers_of)
-        .filter(|(kind, _)| *kind != ContainerKind::Init);
-    containers
-        .flat_map(|(_, container)| container.ports.iter().flatten())
-        .filter(|port| port.host_port > Some(0))
-        .collect()
 }
 
 /// Whether the pod's reported phase is final.
@@ -80,8 +66,7 @@ impl ContainerKind {
 /// The containers that a pod starts with and their kinds, in the order of their start.
 pub fn containers_of(spec: &PodSpec) -> impl Iterator<Item = (ContainerKind, &Container)> {
     let init = spec.init_containers.iter().flatten().map(|container| {
-        let is_sidecar = container.restart_policy.as_deref() == Some("Always");
-        let kind = if is_sidecar {
+        let kind = if is_sidecar(container) {
             ContainerKind::Sidecar
         } else {
             ContainerKind::Init

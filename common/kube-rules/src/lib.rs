@@ -5,6 +5,7 @@ pub mod annotations;
 pub mod attachment;
 pub mod backoff;
 pub mod certificates;
+pub mod containers;
 pub mod csi;
 pub mod devices;
 pub mod errno;

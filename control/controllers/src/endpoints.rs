@@ -15,6 +15,7 @@ use kontiki_informers::action::Action;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
+use kontiki_rules::containers::long_running;
 use serde_json::{Value, json};
 
 use super::cluster::{Changed, Cluster};
@@ -286,13 +287,7 @@ fn address(pod: &Pod, service: &Service) -> Option<EndpointAddress> {
 /// left out.
 pub(super) fn resolve(ports: &[ServicePort], pod: &Pod) -> Ports {
     let mut named = HashMap::new();
-    let containers = pod.spec.iter().flat_map(|spec| {
-        let initial = spec.init_containers.iter().flatten();
-        let sidecars =
-            initial.filter(|container| container.restart_policy.as_deref() == Some("Always"));
-        spec.containers.iter().chain(sidecars)
-    });
-    for port in containers.flat_map(|container| container.ports.iter().flatten()) {
+    for port in long_running(pod).flat_map(|container| container.ports.iter().flatten()) {
         named
             .entry((
                 port.name.as_deref(),

@@ -429,6 +429,18 @@ mod tests {
     }
 
     #[test]
+    fn the_host_port_of_an_ordinary_init_container_keeps_no_service_away() {
+        let init = json!({"name": "i", "ports": [{"containerPort": 1, "hostPort": 80}]});
+        let spec = json!({"nodeName": "1", "containers": [], "initContainers": [init]});
+        let pod = json!({"kind": "Pod", "metadata": {"namespace": "b", "name": "p"}, "spec": spec});
+        let web = service("web", "LoadBalancer", 80, &Value::Null);
+
+        let ingress = planned([node("1", "True"), pod, web]);
+
+        assert_eq!(ingress, Some(json!([{"ip": "192.0.2.1", "ipMode": "VIP"}])));
+    }
+
+    #[test]
     fn a_service_of_the_same_second_does_not_take_an_address_that_is_being_written() {
         let at = |name, version: &str| {
             let mut service = service(name, "LoadBalancer", 80, &Value::Null);

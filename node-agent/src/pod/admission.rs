@@ -6,6 +6,7 @@
 use std::collections::{HashMap, HashSet};
 
 use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod};
+use kontiki_rules::containers::host_ports;
 use kontiki_rules::sysctls::SAFE_SYSCTLS;
 use kontiki_rules::{affinity, taints};
 use kube::ResourceExt as _;
@@ -13,7 +14,7 @@ use kube::ResourceExt as _;
 use super::preemption;
 use super::room::{Grant, Room};
 use crate::eviction::is_critical_or_static;
-use crate::spec::{host_ports, spec_of};
+use crate::spec::spec_of;
 
 /// The start of the message of a rejected pod.
 pub(crate) const REJECTED: &str = "Pod was rejected: ";

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kontiki_rules::containers::is_sidecar;
 use kontiki_rules::resources::peak;
 
 use super::quantity;
@@ -334,7 +335,7 @@ pub(crate) fn for_oom_score(spec: &PodSpec, container: &Container) -> Amounts {
         .iter()
         .flatten()
         .any(|init| init.name == container.name);
-    if is_init && container.restart_policy.as_deref() == Some("Always") {
+    if is_init && is_sidecar(container) {
         let smallest = spec.containers.iter().map(memory_request).min().flatten();
         amounts.memory_request_bytes = amounts.memory_request_bytes.max(smallest);
     }

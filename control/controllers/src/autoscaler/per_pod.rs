@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::measurement::Sample;
 use kontiki_informers::object::Object;
+use kontiki_rules::containers::long_running;
 
 use super::metrics::{Workload, millis, rounded_up};
 use crate::pods;
@@ -207,16 +208,7 @@ fn requested(pod: &Pod, resource: &str, only: Option<&str>) -> Result<i128, Pods
         return Ok(whole);
     }
 
-    let sidecars = spec
-        .init_containers
-        .iter()
-        .flatten()
-        .filter(|it| it.restart_policy.as_deref() == Some("Always"));
-    let counted = spec
-        .containers
-        .iter()
-        .chain(sidecars)
-        .filter(|it| only.is_none_or(|only| only == it.name));
+    let counted = long_running(pod).filter(|it| only.is_none_or(|only| only == it.name));
 
     let mut total = None;
     for container in counted {

@@ -1,6 +1,7 @@
 //! Reads which ports of nodes Services and pods take.
 
 use k8s_openapi::api::core::v1::{Pod, Service};
+use kontiki_rules::containers;
 
 pub(crate) fn is_ours(service: &Service) -> bool {
     let spec = service.spec.as_ref();
@@ -25,14 +26,7 @@ pub(crate) fn has_host_ports(pod: &Pod) -> bool {
 }
 
 pub(crate) fn host_ports(pod: &Pod) -> impl Iterator<Item = (i32, &str)> {
-    let containers = pod.spec.iter().flat_map(|spec| {
-        spec.init_containers
-            .iter()
-            .flatten()
-            .chain(&spec.containers)
-    });
-    let ports = containers.flat_map(|container| container.ports.iter().flatten());
-    ports.filter_map(|port| Some((port.host_port?, protocol(&port.protocol))))
+    containers::host_ports(pod).filter_map(|port| Some((port.host_port?, protocol(&port.protocol))))
 }
 
 pub(crate) fn protocol(name: &Option<String>) -> &str {

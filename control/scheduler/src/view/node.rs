@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod};
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
 use kontiki_informers::volumes;
+use kontiki_rules::containers;
 
 use super::terms::{AffinityTerms, PodLabels, Rule};
 use crate::resources::{Request, Resources};
+
+const ALL_ADDRESSES: &str = "0.0.0.0";
 
 /// A port on the node, used by a pod. The address `0.0.0.0` means all addresses.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,39 +25,24 @@ pub struct HostPort {
 impl HostPort {
     /// Whether both ports cannot be used on the same node.
     pub fn conflicts(&self, other: &Self) -> bool {
-        const ALL: &str = "0.0.0.0";
         self.protocol == other.protocol
             && self.port == other.port
-            && (self.address == other.address || self.address == ALL || other.address == ALL)
+            && (self.address == other.address
+                || self.address == ALL_ADDRESSES
+                || other.address == ALL_ADDRESSES)
     }
 }
 
 pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
-    let containers = pod.spec.iter().flat_map(|s| {
-        // Other init containers exit before the pod runs, so upstream ignores their ports.
-        let sidecars = s
-            .init_containers
-            .iter()
-            .flatten()
-            .filter(|c| c.restart_policy.as_deref() == Some("Always"));
-        s.containers.iter().chain(sidecars)
-    });
-    let ports = containers.flat_map(|c| c.ports.iter().flatten());
-    ports
-        .filter_map(|p| {
-            let address = p
-                .host_ip
-                .clone()
-                .filter(|ip| !ip.is_empty())
-                .unwrap_or_else(|| "0.0.0.0".into());
-            let protocol = p.protocol.clone().unwrap_or_else(|| "TCP".into());
-            Some(HostPort {
-                protocol,
-                address,
-                port: p.host_port.filter(|p| *p > 0)?,
-            })
+    let host_port = |port: &ContainerPort| {
+        let address = port.host_ip.as_deref().filter(|ip| !ip.is_empty());
+        Some(HostPort {
+            protocol: port.protocol.as_deref().unwrap_or("TCP").to_owned(),
+            address: address.unwrap_or(ALL_ADDRESSES).to_owned(),
+            port: port.host_port?,
         })
-        .collect()
+    };
+    containers::host_ports(pod).filter_map(host_port).collect()
 }
 
 /// A pod, and what it uses on its node.

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::networking::v1 as networking;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kontiki_rules::containers::long_running;
 use kontiki_rules::network::Network;
 use kontiki_rules::network::limits::{POLICY_ENTRIES_MAX, POLICY_RULES_MAX};
 
@@ -50,20 +51,8 @@ impl Pod {
     }
 
     pub fn with_addresses(pod: &core::Pod, addresses: Vec<IpAddr>) -> Self {
-        let spec = pod.spec.as_ref();
-        let restartable =
-            |container: &&core::Container| container.restart_policy.as_deref() == Some("Always");
-        let sidecars = spec
-            .iter()
-            .flat_map(|spec| spec.init_containers.iter().flatten())
-            .filter(restartable);
-        let containers = spec
-            .iter()
-            .flat_map(|spec| &spec.containers)
-            .chain(sidecars);
-
         let mut ports = BTreeMap::<_, BTreeSet<u16>>::new();
-        for port in containers.flat_map(|container| container.ports.iter().flatten()) {
+        for port in long_running(pod).flat_map(|container| container.ports.iter().flatten()) {
             let (Some(name), Ok(number)) = (&port.name, u16::try_from(port.container_port)) else {
                 continue;
             };

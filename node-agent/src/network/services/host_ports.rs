@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
+use kontiki_rules::containers;
 use kontiki_rules::network::Family;
 
 use super::routes::{Owner, Route};
 use super::{Backend, Frontend, Origin, Protocol, ServiceName};
-use crate::spec;
 
 #[derive(Debug)]
 pub enum PodPorts {
@@ -28,12 +28,8 @@ pub struct HostPorts {
 /// The routes to a pod with this address. It sees its clients' addresses.
 pub fn host_ports(pod: &Pod, address: IpAddr) -> BTreeMap<Frontend, Route> {
     let mut out = BTreeMap::new();
-    for port in spec::host_ports(pod) {
-        let Some(on_host) = port
-            .host_port
-            .and_then(|port| u16::try_from(port).ok())
-            .filter(|port| *port != 0)
-        else {
+    for port in containers::host_ports(pod) {
+        let Some(on_host) = port.host_port.and_then(|port| u16::try_from(port).ok()) else {
             continue;
         };
         let Ok(port_of_pod) = u16::try_from(port.container_port) else {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ContainerPort, Pod};
+use kontiki_rules::containers::host_ports;
 use kontiki_rules::fencing;
 use kube::ResourceExt as _;
 
@@ -16,7 +17,6 @@ use crate::runtime::RuntimeError;
 use crate::runtime::plan::{
     BANDWIDTH_ANNOTATIONS, CgroupLimits, Dns, NetworkMode, PortMapping, SandboxPlan, TmpfsPlan,
 };
-use crate::spec::host_ports;
 use crate::spec::{huge_pages, name_resolution, resources, spec_of};
 use crate::volume::claim::ClaimError;
 use crate::volume::disk::empty_dir_mode;
@@ -171,7 +171,7 @@ fn port_mappings(pod: &Pod) -> Vec<PortMapping> {
         protocol: port.protocol.as_deref().unwrap_or("TCP").to_lowercase(),
         host_ip: port.host_ip.clone().unwrap_or_default(),
     };
-    host_ports(pod).into_iter().map(mapping).collect()
+    host_ports(pod).map(mapping).collect()
 }
 
 /// What the pod's containers will find in `/etc/resolv.conf`.
