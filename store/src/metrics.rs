@@ -7,6 +7,7 @@
 
 mod apply;
 mod compaction;
+mod in_progress;
 mod peers;
 mod process;
 mod request;
@@ -30,6 +31,7 @@ use prometheus::{
 
 pub use self::apply::ApplyMetrics;
 pub use self::compaction::CompactionMetrics;
+pub(crate) use self::in_progress::InProgress;
 pub use self::peers::{PeerMetrics, PeerTraffic};
 pub use self::process::{ProcessMetrics, ScrapeMetrics};
 pub use self::request::{RequestKind, RequestMetrics};

@@ -17,6 +17,7 @@ use crate::io::checkpoint::{CheckpointDir, Checkpoints};
 use crate::io::disk_full;
 use crate::io::offload::blocking;
 use crate::limits::SNAPSHOT_IDLE;
+use crate::metrics::InProgress;
 use crate::transport::{Answer, Kind};
 
 pub(super) struct Snapshots {
@@ -73,9 +74,10 @@ impl Snapshots {
 
     async fn install(&self, from: MemberId, Received { vote, meta, dir }: Received) -> Answer {
         tracing::info!(%from, %meta, "installing a snapshot");
-        self.replica.metrics.server.snapshots_applying.inc();
+        // The call is dropped if the sender's connection closes.
+        let _applying = InProgress::start(&self.replica.metrics.server.snapshots_applying);
+
         let installed = self.replica.raft.install_snapshot(vote, meta, dir).await;
-        self.replica.metrics.server.snapshots_applying.dec();
         let response = installed.map_err(|error| error.to_string())?;
         Ok(codec::encode(&response).into())
     }
@@ -128,5 +130,37 @@ impl Snapshots {
         let storage = self.replica.storage.clone();
         let dir = self.checkpoints.outgoing();
         blocking(move || storage.checkpoint(dir.path()).map(|_| dir)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::types::{SnapshotMeta, Vote};
+    use crate::member::tests::{Cluster, run};
+
+    #[test]
+    fn an_installation_that_is_dropped_is_no_longer_in_progress() {
+        run(async {
+            let cluster = Cluster::start(1).await;
+            let member = &cluster.members[&cluster.leader().await];
+            let snapshots = &member.parts.snapshots;
+            let applying = &member.metrics().server.snapshots_applying;
+            // Raft refuses a snapshot of so old a term, so the member keeps its state.
+            let sender = MemberId(9);
+            let received = Received {
+                vote: Vote::new_committed(0, sender),
+                meta: SnapshotMeta::default(),
+                dir: snapshots.checkpoints.incoming(),
+            };
+
+            let mut installation = Box::pin(snapshots.install(sender, received));
+            assert!(futures::poll!(&mut installation).is_pending());
+            assert_eq!(applying.get(), 1);
+            drop(installation);
+
+            assert_eq!(applying.get(), 0);
+            member.shutdown().await;
+        });
     }
 }

@@ -2,7 +2,7 @@
 
 use prometheus::{Counter, Gauge, IntCounter, IntCounterVec, IntGauge, Registry};
 
-use super::{WELL_FORMED, counter, counters, float_gauge, gauge, register};
+use super::{InProgress, WELL_FORMED, counter, counters, float_gauge, gauge, register};
 
 /// Process statistics from the kernel.
 pub struct ProcessMetrics {
@@ -105,9 +105,8 @@ impl ScrapeMetrics {
     /// Counts a scrape around `serve`, whose result therefore includes the scrape as in flight, but
     /// not as served.
     pub(crate) fn count<T>(&self, serve: impl FnOnce() -> T) -> T {
-        self.in_flight.inc();
+        let _in_flight = InProgress::start(&self.in_flight);
         let served = serve();
-        self.in_flight.dec();
         self.served.with_label_values(&["200"]).inc();
         served
     }

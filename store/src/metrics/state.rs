@@ -2,7 +2,9 @@
 
 use prometheus::{Histogram, IntCounter, IntGauge, IntGaugeVec, Registry};
 
-use super::{CompactionMetrics, WatchMetrics, counter, doubling, gauge, gauges, histogram};
+use super::{
+    CompactionMetrics, InProgress, WatchMetrics, counter, doubling, gauge, gauges, histogram,
+};
 use crate::lease::table::LeaseChange;
 use crate::maintenance::usage::Usage;
 
@@ -47,15 +49,6 @@ pub struct StateMetrics {
     growth: IntGauge,
     prefixes: IntGaugeVec,
     pub auth_revision: IntGauge,
-}
-
-/// A read in progress until dropped.
-pub(crate) struct Reading<'a>(&'a IntGauge);
-
-impl Drop for Reading<'_> {
-    fn drop(&mut self) {
-        self.0.dec();
-    }
 }
 
 impl Default for StateMetrics {
@@ -170,9 +163,8 @@ impl StateMetrics {
     }
 
     /// Counts a read of the stored records until the result is dropped.
-    pub(crate) fn reading(&self) -> Reading<'_> {
-        self.reads.inc();
-        Reading(&self.reads)
+    pub(crate) fn reading(&self) -> InProgress<'_> {
+        InProgress::start(&self.reads)
     }
 
     pub(crate) fn set_usage(&self, usage: &Usage) {
