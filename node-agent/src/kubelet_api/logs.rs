@@ -23,6 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::Served;
 use crate::io::files::Files;
+use crate::io::spawn_blocking;
 use crate::limits::LOG_CHUNKS_IN_FLIGHT;
 use crate::pod::log_file;
 use crate::pod::log_file::{Instance, LogOptions};
@@ -52,13 +53,16 @@ pub(crate) async fn read(
 
     let attempt = attempt(&status.borrow(), &name, &container, previous);
     let response = match attempt {
-        Ok(attempt) => stream(
-            &served.files,
-            &pod,
-            Instance { container, attempt },
-            options,
-            status,
-        ),
+        Ok(attempt) => {
+            stream(
+                &served.files,
+                &pod,
+                Instance { container, attempt },
+                options,
+                status,
+            )
+            .await
+        }
         Err(error) => (StatusCode::BAD_REQUEST, error).into_response(),
     };
 
@@ -99,7 +103,7 @@ async fn relay(log: Body, mut socket: WebSocket) {
     }
 }
 
-fn stream(
+async fn stream(
     files: &Files,
     pod: &Pod,
     instance: Instance,
@@ -111,8 +115,11 @@ fn stream(
         &instance.container,
         u32::try_from(instance.attempt).unwrap_or(0),
     );
-    let (sink, chunks) = mpsc::channel(LOG_CHUNKS_IN_FLIGHT);
-    if !path.exists() {
+    let probed = path.clone();
+    if !spawn_blocking(move || probed.exists())
+        .await
+        .unwrap_or(false)
+    {
         let text = format!(
             "failed to try resolving symlinks in path \"{}\": no such file or directory",
             path.display()
@@ -120,6 +127,7 @@ fn stream(
         return (StatusCode::INTERNAL_SERVER_ERROR, text).into_response();
     }
 
+    let (sink, chunks) = mpsc::channel(LOG_CHUNKS_IN_FLIGHT);
     tokio::spawn(log_file::read(path, options, instance, status, sink));
     (
         [("content-type", "text/plain")],

@@ -1,25 +1,20 @@
 //! Reads container logs in CRI format and converts them to the output of `kubectl logs`.
 //!
 //! A line is `<RFC 3339 time> <stdout|stderr> <F|P> <text>`. The tag `P` marks a partial line,
-//! which the next one continues. Following uses inotify, and ends at end of file once the container
-//! has exited.
+//! which the next one continues. The functions here block; [`stream`] calls them for a client.
+
+mod stream;
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use bytes::Bytes;
-use k8s_openapi::api::core::v1::PodStatus;
 use k8s_openapi::jiff::Timestamp;
-use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
-use tokio::io::unix::AsyncFd;
-use tokio::sync::{mpsc, watch};
 
+pub(crate) use self::stream::{Instance, read};
 use crate::io::directory::Directory;
 use crate::io::files::Files;
 use crate::limits::{LOG_CHUNK_BYTES, LOG_LINE_BYTES_MAX};
-use crate::spec::all_containers;
 
 /// The supported options of `kubectl logs`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -134,7 +129,7 @@ impl<'a> Line<'a> {
 }
 
 /// The offset of the last `lines` lines of a file.
-pub(crate) fn start_of_tail(file: &mut File, lines: u64) -> io::Result<u64> {
+fn start_of_tail(file: &mut File, lines: u64) -> io::Result<u64> {
     let size = file.metadata()?.len();
     if lines == 0 {
         return Ok(size);
@@ -205,145 +200,9 @@ pub(crate) fn tail_text(path: &Path, bytes_max: usize) -> String {
     read().unwrap_or_default()
 }
 
-/// The container instance that writes a log.
-#[derive(Debug, Clone)]
-pub(crate) struct Instance {
-    pub container: String,
-    pub attempt: i32,
-}
-
-impl Instance {
-    fn is_running(&self, status: &PodStatus) -> bool {
-        let own = all_containers(status).find(|status| status.name == self.container);
-        own.is_some_and(|status| {
-            status.restart_count == self.attempt
-                && status
-                    .state
-                    .as_ref()
-                    .is_some_and(|state| state.running.is_some())
-        })
-    }
-}
-
-/// Sends a log to `sink` up to its end or, when following, until the container has exited. Stops if
-/// `sink` is closed.
-pub(crate) async fn read(
-    path: PathBuf,
-    options: LogOptions,
-    instance: Instance,
-    mut status: watch::Receiver<PodStatus>,
-    sink: mpsc::Sender<io::Result<Bytes>>,
-) {
-    if let Err(error) = read_all(&path, options, &instance, &mut status, &sink).await {
-        let _ = sink.send(Err(error)).await;
-    }
-}
-
-async fn read_all(
-    path: &Path,
-    options: LogOptions,
-    instance: &Instance,
-    status: &mut watch::Receiver<PodStatus>,
-    sink: &mpsc::Sender<io::Result<Bytes>>,
-) -> io::Result<()> {
-    let mut file = open(path)?;
-    let start = options
-        .tail_lines
-        .map_or(Ok(0), |lines| start_of_tail(&mut file, lines))?;
-    file.seek(SeekFrom::Start(start))?;
-
-    let follow = options.follow;
-    let mut filter = Filter::new(options);
-    let changes = if follow {
-        Some(Changes::of(path)?)
-    } else {
-        None
-    };
-    let mut buffer = vec![0; LOG_CHUNK_BYTES];
-
-    loop {
-        // Checked before reading, so that everything written before the exit or the rotation is
-        // read.
-        let is_running = follow && instance.is_running(&status.borrow_and_update());
-        let next = rotated(path, &file)?;
-        loop {
-            let count = file.read(&mut buffer)?;
-            if count == 0 {
-                break;
-            }
-            let text = filter.feed(&buffer[..count]);
-            if !text.is_empty() && sink.send(Ok(text.into())).await.is_err() {
-                return Ok(());
-            }
-            if filter.is_done() {
-                return Ok(());
-            }
-        }
-
-        if let Some(next) = next {
-            file = next;
-            continue;
-        }
-
-        let (Some(changes), true) = (&changes, is_running) else {
-            return Ok(());
-        };
-        tokio::select! {
-            result = changes.wait() => result?,
-            // The sender is dropped when the pod is removed.
-            changed = status.changed() => if changed.is_err() { return Ok(()) },
-            () = sink.closed() => return Ok(()),
-        }
-    }
-}
-
-/// The new file, if `file` has been rotated.
-fn rotated(path: &Path, file: &File) -> io::Result<Option<File>> {
-    let Ok(current) = open(path) else {
-        return Ok(None);
-    };
-    let is_other = current.metadata()?.ino() != file.metadata()?.ino();
-    Ok(is_other.then_some(current))
-}
-
-/// Reports changes of a log by inotify.
-struct Changes {
-    events: AsyncFd<std::os::fd::OwnedFd>,
-}
-
-impl Changes {
-    /// Watches the directory, to notice rotation too.
-    fn of(path: &Path) -> io::Result<Self> {
-        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-        let dir = path.parent().unwrap_or(path);
-        inotify::add_watch(
-            &events,
-            dir,
-            WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO,
-        )?;
-        // The successor is `unsafe`, because a type may change its descriptor. An `OwnedFd` cannot.
-        #[expect(deprecated)]
-        let events = AsyncFd::new(events)?;
-        Ok(Self { events })
-    }
-
-    async fn wait(&self) -> io::Result<()> {
-        let mut ready = self.events.readable().await?;
-        let mut buffer = [0; 4096];
-        // Only drains the events: the caller reads the file whatever they say.
-        while matches!(rustix::io::read(self.events.get_ref(), &mut buffer), Ok(count) if count > 0)
-        {
-        }
-        ready.clear_ready();
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;
-
-    use k8s_openapi::api::core::v1::{ContainerState, ContainerStateRunning, ContainerStatus};
 
     use super::*;
 
@@ -421,60 +280,5 @@ mod tests {
         std::fs::remove_dir_all(log.parent().unwrap()).unwrap();
         std::os::unix::fs::symlink(dir.path(), log.parent().unwrap()).unwrap();
         assert_eq!(tail_text(&log, 100), "", "nor a symlink to a directory");
-    }
-
-    fn status(is_running: bool) -> PodStatus {
-        let running = is_running.then(ContainerStateRunning::default);
-        let state = ContainerState {
-            running,
-            ..ContainerState::default()
-        };
-        PodStatus {
-            container_statuses: Some(vec![ContainerStatus {
-                name: "c".into(),
-                state: Some(state),
-                ..ContainerStatus::default()
-            }]),
-            ..PodStatus::default()
-        }
-    }
-
-    #[tokio::test]
-    async fn following_ends_after_the_last_line_of_the_container() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("0.log");
-        std::fs::write(&path, "t stdout F first\n").unwrap();
-        let (shown, seen) = watch::channel(status(true));
-        let (sink, mut out) = mpsc::channel(8);
-        let instance = Instance {
-            container: "c".into(),
-            attempt: 0,
-        };
-        let reading = tokio::spawn(read(
-            path.clone(),
-            LogOptions {
-                follow: true,
-                ..LogOptions::default()
-            },
-            instance,
-            seen,
-            sink,
-        ));
-        assert_eq!(out.recv().await.unwrap().unwrap(), "first\n");
-        let mut file = std::fs::OpenOptions::new()
-            .append(true)
-            .open(&path)
-            .unwrap();
-        file.write_all(b"t stdout F second\n").unwrap();
-        assert_eq!(out.recv().await.unwrap().unwrap(), "second\n");
-        // Rotation.
-        std::fs::rename(&path, dir.path().join("0.log.1")).unwrap();
-        std::fs::write(&path, "t stdout F third\n").unwrap();
-        assert_eq!(out.recv().await.unwrap().unwrap(), "third\n");
-        std::fs::write(&path, "t stdout F third\nt stdout F last\n").unwrap();
-        shown.send(status(false)).unwrap();
-        assert_eq!(out.recv().await.unwrap().unwrap(), "last\n");
-        assert!(out.recv().await.is_none());
-        reading.await.unwrap();
     }
 }
