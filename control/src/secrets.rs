@@ -61,15 +61,17 @@ fn masked(value: &Value, old: &Value, path: &[&str]) -> Value {
     }
 }
 
-/// For a message about one Secret. `versions` are that Secret as given and as it is.
+/// Hides the values in a message about one Secret. `versions` are the Secret as it was given and
+/// as it is stored.
 pub fn redacted(message: &str, versions: &[&Value]) -> String {
-    let message = without_span(&without_span(message, "{", '}'), "map[", ']');
+    let message = without_span(message, "{", ['{', '}']);
+    let message = without_span(&message, "map[", ['[', ']']);
     Values::of(versions.iter().copied()).hidden_in(&message)
 }
 
 /// The values of some Secrets, as a message may quote them.
 pub struct Values {
-    /// The longest first.
+    /// The texts to hide, with the longest first.
     forms: Vec<String>,
     /// What occurs in this text is no secret.
     public: String,
@@ -93,8 +95,10 @@ impl Values {
         }
     }
 
-    /// For messages about other objects. Leaves out short values, and those in the `public` text: a
-    /// user named `postgres` must not hide the container of that name.
+    /// Collects the values to hide in messages about other objects.
+    ///
+    /// It leaves out short values, and those in the `public` text: a user named `postgres` must not
+    /// hide the container of that name.
     pub fn distinct<'a>(secrets: impl IntoIterator<Item = &'a Value>, public: String) -> Self {
         let mut forms = Self::of(secrets).forms;
         forms.retain(|form| form.len() >= DISTINCT_SIZE_MIN);
@@ -113,12 +117,20 @@ impl Values {
     }
 }
 
-/// Hides all from the first `start` to the last `end`. A message that was cut has no end.
-fn without_span(message: &str, start: &str, end: char) -> String {
+/// Hides a quoted object, from the first `start` to the last `close`.
+///
+/// A message that was cut may still close the nested objects. So unless the brackets balance, all
+/// the rest is hidden too.
+fn without_span(message: &str, start: &str, [open, close]: [char; 2]) -> String {
     let Some((before, rest)) = message.split_once(start) else {
         return message.to_owned();
     };
-    let after = rest.rsplit_once(end).map_or("", |(_, after)| after);
+
+    let is_balanced = 1 + rest.matches(open).count() == rest.matches(close).count();
+    let after = match rest.rsplit_once(close) {
+        Some((_, after)) if is_balanced => after,
+        _ => "",
+    };
     format!("{before}{HIDDEN}{after}")
 }
 
@@ -137,7 +149,8 @@ fn add_values(value: &Value, path: &[&str], values: &mut Vec<String>) {
     }
 }
 
-/// As it is, decoded and encoded; each also line by line, and escaped as in JSON.
+/// Returns the value as it is, decoded and encoded. Each form also comes line by line, and escaped
+/// as in JSON.
 fn forms(value: &str) -> Vec<String> {
     let decoded = bytes::decode(value)
         .ok()
@@ -162,7 +175,7 @@ fn forms(value: &str) -> Vec<String> {
         .collect()
 }
 
-/// Only where it stands alone: a value such as `e` must not garble the message.
+/// Hides `word` only where it stands alone: a value such as `e` must not garble the message.
 fn without_word(message: &str, word: &str) -> String {
     let mut result = String::new();
     let mut done = 0;
@@ -238,6 +251,18 @@ mod tests {
 
         for (message, expected) in table {
             assert_eq!(redacted(message, &[&secret]), expected);
+        }
+    }
+
+    #[test]
+    fn a_message_that_was_cut_inside_an_object_shows_no_start_of_a_value() {
+        let secret = json!({"stringData": {"a": "hunter2"}});
+
+        for cut in [
+            r#"invalid: {"metadata":{"name":"db"},"stringData":{"a":"hunt"#,
+            "invalid: map[metadata:map[name:db] stringData:map[a:hunt",
+        ] {
+            assert_eq!(redacted(cut, &[&secret]), "invalid: (hidden)");
         }
     }
 }
