@@ -131,7 +131,11 @@ impl Endpoint {
         let program = &self.service.program.installed;
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
         let progress = self.progress()?;
-        let order: Option<Order> = self.files.read(Entry::Order);
+        let trial: Option<Order> = if progress.is_guarded {
+            self.files.read(Entry::Order)?
+        } else {
+            None
+        };
 
         Ok(Standing {
             installation: Installation {
@@ -144,7 +148,7 @@ impl Endpoint {
             installed: Digest::of_file(program)?,
             owner: Owner::of(program)?,
             exemption: self.exemption.map(str::to_owned),
-            on_trial: order.filter(|_| progress.is_guarded).map(|it| it.program),
+            on_trial: trial.map(|order| order.program),
             progress,
         })
     }
@@ -157,7 +161,7 @@ impl Endpoint {
             is_guarded,
             runs: self.service.runs().context("it is shutting down")?,
             is_installing: self.files.path(Entry::Installing).exists(),
-            failure: self.files.read(Entry::Failure),
+            failure: self.files.read(Entry::Failure)?,
         })
     }
 
@@ -209,12 +213,11 @@ impl Endpoint {
         // On a full disk, this makes room for the order.
         self.files.remove(Entry::Package)?;
 
-        match self.files.read::<Order>(Entry::Order) {
-            Some(Order {
-                program, timeout, ..
-            }) => helper::call(Task::Discard, &self.files, &self.order(program, timeout)).map(drop),
-            None => Ok(()),
-        }
+        let Some(last) = self.files.read::<Order>(Entry::Order)? else {
+            return Ok(());
+        };
+        let order = self.order(last.program, last.timeout);
+        helper::call(Task::Discard, &self.files, &order).map(drop)
     }
 
     fn order(&self, program: Digest, timeout: Duration) -> Order {

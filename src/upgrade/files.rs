@@ -67,9 +67,17 @@ impl Files {
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// `None` if it is missing or unreadable.
-    pub fn read<T: DeserializeOwned>(&self, entry: Entry) -> Option<T> {
-        serde_json::from_slice(&fs::read(self.path(entry)).ok()?).ok()
+    /// Returns `None` only if the entry does not exist.
+    pub fn read<T: DeserializeOwned>(&self, entry: Entry) -> Result<Option<T>> {
+        let path = self.path(entry);
+        let unreadable = || format!("cannot read {}", path.display());
+
+        let bytes = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.with_context(unreadable)?,
+        };
+        let value = serde_json::from_slice(&bytes).with_context(unreadable)?;
+        Ok(Some(value))
     }
 
     pub fn remove(&self, entry: Entry) -> Result<()> {
@@ -95,5 +103,27 @@ pub fn unless_missing(removal: io::Result<()>, path: &Path) -> Result<()> {
     match removal {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removal => removal.with_context(|| format!("cannot remove {}", path.display())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_entry_is_an_error_unlike_a_missing_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files {
+            data_dir: dir.path().to_owned(),
+        };
+        fs::create_dir_all(files.path(Entry::Verdict)).unwrap();
+        fs::write(files.path(Entry::Failure), "\"cut off").unwrap();
+
+        assert_eq!(files.read::<String>(Entry::Order).unwrap(), None);
+        for entry in [Entry::Verdict, Entry::Failure] {
+            let error = files.read::<String>(entry).unwrap_err();
+            let expected = format!("cannot read {}", files.path(entry).display());
+            assert_eq!(error.to_string(), expected);
+        }
     }
 }

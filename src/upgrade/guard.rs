@@ -96,7 +96,7 @@ impl Guard<'_> {
                 self.service.runs().is_some(),
                 "the new program has exited, for a reason that is in its log"
             );
-            match self.files.read(Entry::Verdict) {
+            match self.files.read(Entry::Verdict)? {
                 Some(Verdict::Keep) => return Ok(()),
                 Some(Verdict::Revert) => bail!("the cluster was not healthy with the new program"),
                 None if begun.elapsed() > *timeout => {

@@ -44,7 +44,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         return Ok(());
     };
     let files = Files { data_dir };
-    let order: Order = files.read(Entry::Order).context("there is no order")?;
+    let order: Order = files.read(Entry::Order)?.context("there is no order")?;
 
     match task {
         Task::Stage => println!("{}", serde_json::to_string(&stage::run(&files, &order)?)?),
