@@ -42,5 +42,5 @@ pub(crate) const S3_RETRIES_MAX: usize = 3;
 pub(crate) const S3_RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// `backup save` names so many of the claims whose data it lacks, and counts the others.
 pub(crate) const CLAIMS_NAMED_MAX: usize = 10;
-/// It waits this long for their list.
-pub(crate) const CLAIMS_TIMEOUT: Duration = Duration::from_secs(3);
+/// `backup save` waits this long for the list of claims. The backup is complete by then.
+pub(crate) const CLAIMS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -22,7 +22,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-const NODE_TIMEOUT: Duration = Duration::from_secs(3);
+/// `status` waits this long for a node's volumes. It is less than [`TIMEOUT`], so that a silent
+/// node does not cost the answers of the others.
+const SURVEY_NODE_TIMEOUT: Duration = Duration::from_secs(4);
+/// A command that depends on a node's answer waits this long, which allows for a slow link.
+const NODE_TIMEOUT: Duration = Duration::from_secs(15);
 const NODES_AT_ONCE: usize = 32;
 /// Further claims of a node, and further kept volumes, are only counted.
 const SHOWN_MAX: usize = 10;
@@ -66,18 +70,34 @@ pub fn path_on(node: &str) -> String {
     format!("{}/proxy/volumes", api::object_path("v1/nodes", "", node))
 }
 
-/// An agent of release 0.4.0 answers with 404.
+/// Asks a node for its volumes. An agent of release 0.4.0 answers with 404.
 pub async fn stored_on(client: &Client, node: &str) -> Result<Vec<StoredVolume>, Failure> {
-    let answer = timeout(NODE_TIMEOUT, api::get(client, &path_on(node))).await;
+    stored_within(NODE_TIMEOUT, client, node).await
+}
+
+async fn stored_within(
+    limit: Duration,
+    client: &Client,
+    node: &str,
+) -> Result<Vec<StoredVolume>, Failure> {
+    let answer = timeout(limit, api::get(client, &path_on(node))).await;
     answer.map_err(|_| Failure::unanswered("it does not answer"))?
 }
 
-/// By node, for those that have a directory for volumes.
+/// Asks each node that has a directory for volumes, and returns the answers by node.
 pub async fn stored_everywhere(
     client: &Client,
     nodes: &[Node],
 ) -> BTreeMap<String, Result<Vec<StoredVolume>, Failure>> {
-    let ask = async |name: String| match stored_on(client, &name).await {
+    stored_everywhere_within(NODE_TIMEOUT, client, nodes).await
+}
+
+async fn stored_everywhere_within(
+    limit: Duration,
+    client: &Client,
+    nodes: &[Node],
+) -> BTreeMap<String, Result<Vec<StoredVolume>, Failure>> {
+    let ask = async |name: String| match stored_within(limit, client, &name).await {
         Err(Failure {
             code: Some(404), ..
         }) => (name, Ok(Vec::new())),
@@ -103,7 +123,8 @@ impl Volumes {
                 .flat_map(|status| status.conditions.iter().flatten());
             conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
         });
-        let answers = timeout(TIMEOUT, stored_everywhere(&client, &nodes)).await;
+        let asking = stored_everywhere_within(SURVEY_NODE_TIMEOUT, &client, &nodes);
+        let answers = timeout(TIMEOUT, asking).await;
         for (node, stored) in answers.unwrap_or_default() {
             let kept = |StoredVolume {
                             directory,
