@@ -13,6 +13,8 @@ use crate::support::poll;
 /// jemalloc purges a page within ten seconds.
 const TIMEOUT: Duration = Duration::from_secs(40);
 const BURST_BYTES_MIN: u64 = 32 << 20;
+/// A server keeps about this much after a burst of any size.
+const KEPT_BYTES: u64 = 10 << 20;
 const BURSTS_MAX: usize = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -59,8 +61,9 @@ async fn an_idle_server_returns_the_memory_of_a_burst() {
         burst >> 20
     );
 
-    // About 10 MiB can stay, which is more than a quarter of the smallest burst.
-    let returned = poll(TIMEOUT, || (held() < burst / 2).then_some(()));
+    // Of the smallest bursts, a quarter and the fixed part would be more than half.
+    let held_max = (burst / 4 + KEPT_BYTES).min(burst / 2);
+    let returned = poll(TIMEOUT, || (held() < held_max).then_some(()));
     println!("the server holds {} of {} MiB", held() >> 20, burst >> 20);
     assert!(returned.is_some(), "the memory was not returned");
 }
