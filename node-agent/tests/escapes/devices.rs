@@ -6,6 +6,7 @@ use std::process::Command;
 use kontiki_node_agent::runtime::plan::CapabilitySet;
 
 use crate::fixture::{Pod, from_both_pods};
+use crate::support::is_unified;
 
 /// The default pod can create a device node but not open it. The restricted one cannot create it.
 #[test]
@@ -27,10 +28,19 @@ fn device_nodes_created_in_a_container_cannot_be_opened() {
     });
 }
 
-/// Repeats the test above where no hierarchy of cgroup v1 offers rules. With v2, eBPF always does.
+/// Repeats the test above without the hierarchies that offer device rules. A machine with only
+/// cgroup v2 cannot be without rules, since eBPF always offers them.
 #[test]
 fn device_nodes_cannot_be_opened_without_device_rules_either() {
-    let hide = "umount /sys/fs/cgroup/devices /sys/fs/cgroup/unified 2>/dev/null; exec \"$0\" --exact \"$1\"";
+    if is_unified() {
+        return;
+    }
+    // The test must not run with rules, so a hierarchy that cannot be unmounted fails it.
+    let hide = r#"set -e
+        hierarchies() { grep -E ' cgroup2 | cgroup [^ ]*devices' /proc/self/mounts | cut -d ' ' -f 2; }
+        for hierarchy in $(hierarchies); do umount "$hierarchy"; done
+        test -z "$(hierarchies)"
+        exec "$0" --exact "$1""#;
     let mut command = Command::new("unshare");
     command
         .args(["--mount", "sh", "-c", hide])
@@ -40,6 +50,7 @@ fn device_nodes_cannot_be_opened_without_device_rules_either() {
         .arg("devices::device_nodes_created_in_a_container_cannot_be_opened")
         .output()
         .unwrap();
+
     assert!(
         String::from_utf8_lossy(&output.stdout).contains(" 1 passed"),
         "{output:?}"

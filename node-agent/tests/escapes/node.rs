@@ -66,20 +66,14 @@ fn a_pod_does_not_keep_the_nodes_file_systems_busy() {
 #[test]
 fn a_fork_bomb_is_contained_by_the_pids_limit() {
     from_both_pods(|mut pods| async move {
-        let root = if is_unified() {
-            "/sys/fs/cgroup"
-        } else {
-            "/sys/fs/cgroup/pids"
+        let Some(root) = pids_hierarchy() else {
+            return crate::support::skip("the machine has no pids controller");
         };
         let pod = format!("kubepods/besteffort/pod{}", Pod::Default.uid());
-        let file = Path::new(root)
-            .join(&pods.node.config.cgroup_parent)
-            .join(pod)
-            .join("pids.max");
-        if !file.exists() {
-            return crate::support::skip(&format!("{} is missing", file.display()));
-        }
-        assert_eq!(std::fs::read_to_string(file).unwrap().trim(), "4096");
+        let cgroup = root.join(&pods.node.config.cgroup_parent).join(pod);
+        let limit = std::fs::read_to_string(cgroup.join("pids.max")).unwrap();
+        assert_eq!(limit.trim(), "4096");
+
         let mut small = sandbox("bomb");
         small.limits = CgroupLimits {
             pids: Some(30),
@@ -89,15 +83,30 @@ fn a_fork_bomb_is_contained_by_the_pids_limit() {
         let plan = pods
             .node
             .shell("bomb", "bomb() { bomb | bomb & }; bomb & exec sleep 1000");
+
         pods.node.start("bomb", plan).await;
         crate::support::wait_until("the pids limit", || {
             pods.node.log("bomb").contains("can't fork")
         })
         .await;
+
         for pod in Pod::ALL {
             assert_eq!(pods.run_script(pod, "true").await.code, 0, "{pod:?}");
         }
     });
+}
+
+/// Finds the root of the cgroup hierarchy that has the pids controller.
+fn pids_hierarchy() -> Option<&'static Path> {
+    if is_unified() {
+        let root = Path::new("/sys/fs/cgroup");
+        let controllers = std::fs::read_to_string(root.join("cgroup.controllers")).unwrap();
+        let has_pids = controllers.split_whitespace().any(|name| name == "pids");
+        has_pids.then_some(root)
+    } else {
+        let root = Path::new("/sys/fs/cgroup/pids");
+        root.join("cgroup.procs").exists().then_some(root)
+    }
 }
 
 /// Protects pods without the default seccomp profile, which denies all keyring calls.
