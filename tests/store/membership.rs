@@ -165,45 +165,77 @@ async fn no_acknowledged_write_is_lost_during_membership_changes() {
         .await;
 }
 
+/// A voter and a learner.
+struct Pair {
+    cluster: StoreCluster,
+    voter: Etcdctl,
+    learner: usize,
+    learner_id: String,
+}
+
+impl Pair {
+    async fn start() -> Self {
+        let mut cluster = StoreCluster::start(1).await;
+        let voter = cluster.etcdctl(&[0]);
+        voter.run(&["put", "k", "v"]);
+
+        let learner = grow(&mut cluster, &voter, &["--learner"]);
+        let learner_id = id_of(&voter, &cluster.peer_url(learner));
+        Self {
+            cluster,
+            voter,
+            learner,
+            learner_id,
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_rejects_most_requests_until_promoted() {
-    let mut cluster = StoreCluster::start(1).await;
-    let first = cluster.etcdctl(&[0]);
-    first.run(&["put", "k", "v"]);
-    let learner = grow(&mut cluster, &first, &["--learner"]);
-    let url = cluster.peer_url(learner);
-    let id = id_of(&first, &url);
-    first.refused(
-        &[
-            "member",
-            "add",
-            "x",
-            "--learner",
-            "--peer-urls=http://127.0.0.1:1",
-        ],
+async fn a_second_learner_and_a_taken_peer_url_are_refused() {
+    let pair = Pair::start().await;
+    let unused = "--peer-urls=http://127.0.0.1:1";
+    // It has an additional URL, because member IDs are derived from the URLs and the time in
+    // seconds.
+    let taken = format!("{unused},{}", pair.cluster.peer_url(pair.learner));
+
+    pair.voter.refused(
+        &["member", "add", "x", "--learner", unused],
         "too many learner members",
     );
-    // With an additional URL: member IDs are derived from the URLs and the time in seconds.
-    let taken = format!("--peer-urls=http://127.0.0.1:1,{url}");
-    first.refused(
+    pair.voter.refused(
         &["member", "add", "x", &taken],
         "etcdserver: Peer URLs already exists",
     );
-    let own = id_of(&first, &cluster.peer_url(0));
-    first.refused(
-        &["member", "promote", &own],
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_learner_can_be_promoted() {
+    let cluster = StoreCluster::start(1).await;
+    let etcdctl = cluster.etcdctl(&[0]);
+    let voter_id = id_of(&etcdctl, &cluster.peer_url(0));
+
+    etcdctl.refused(
+        &["member", "promote", &voter_id],
         "etcdserver: can only promote a learner member",
     );
-    first.refused(
+    etcdctl.refused(
         &["member", "promote", "1234"],
         "etcdserver: member not found",
     );
+}
 
-    let there = cluster.etcdctl(&[learner]);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_serves_only_serializable_reads_and_its_status() {
+    let pair = Pair::start().await;
+    let learner = pair.cluster.etcdctl(&[pair.learner]);
+
     wait_for("the learner to have the data", SETTLED, || {
-        let read = there.output(&["get", "k", "--consistency=s", "--print-value-only"]);
+        let read = learner.output(&["get", "k", "--consistency=s", "--print-value-only"]);
         (read.stdout == b"v\n").then_some(())
     });
+    let status = learner.run(&["endpoint", "status", "--write-out=fields"]);
+
+    assert!(status.contains("\"IsLearner\" : true"), "{status}");
     for refused in [
         &["put", "k", "w"][..],
         &["get", "k"],
@@ -211,57 +243,71 @@ async fn a_learner_rejects_most_requests_until_promoted() {
         &["lease", "list"],
         &["compact", "1"],
     ] {
-        there.refused(refused, "etcdserver: rpc not supported for learner");
+        learner.refused(refused, "etcdserver: rpc not supported for learner");
     }
-    let status = there.run(&["endpoint", "status", "--write-out=fields"]);
-    assert!(status.contains("\"IsLearner\" : true"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_promoted_learner_serves_as_a_voter() {
+    let Pair {
+        cluster,
+        voter,
+        learner,
+        learner_id,
+    } = Pair::start().await;
 
     let lagging = "can only promote a learner member which is in sync with leader";
-    let promoted = retry(&first, &["member", "promote", &id], lagging);
+    let promoted = retry(&voter, &["member", "promote", &learner_id], lagging);
+    cluster.await_ready(learner).await;
+
     assert!(
-        promoted.starts_with(&format!("Member {id:>16} promoted in cluster")),
+        promoted.starts_with(&format!("Member {learner_id:>16} promoted in cluster")),
         "{promoted}"
     );
-    cluster.await_ready(learner).await;
-    there.run(&["put", "k", "w"]);
+    cluster.etcdctl(&[learner]).run(&["put", "k", "w"]);
     assert_eq!(
-        member(&first, &url)[1..3],
-        ["started".to_owned(), cluster.name(learner).to_owned()]
+        member(&voter, &cluster.peer_url(learner))[1..3],
+        ["started", cluster.name(learner)]
     );
 
     let mut members = ClusterClient::new(cluster.channel(learner));
-    let list = members
-        .member_list(pb::MemberListRequest { linearizable: true })
-        .await
-        .unwrap()
-        .into_inner();
-    assert_eq!(
-        list.header.as_ref().unwrap().revision,
-        0,
-        "membership changes have no revision"
-    );
-    assert!(
-        list.members
-            .iter()
-            .all(|member| !member.is_learner && !member.client_ur_ls.is_empty())
-    );
-    let bad = pb::MemberAddRequest {
+    let request = pb::MemberListRequest { linearizable: true };
+    let list = members.member_list(request).await.unwrap().into_inner();
+    assert_eq!(list.header.unwrap().revision, 0, "a list has no revision");
+    for member in &list.members {
+        assert!(!member.is_learner, "{member:?}");
+        assert!(!member.client_ur_ls.is_empty(), "{member:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_url_without_a_scheme_is_refused() {
+    let cluster = StoreCluster::start(1).await;
+    let mut members = ClusterClient::new(cluster.channel(0));
+    let request = pb::MemberAddRequest {
         peer_ur_ls: vec!["127.0.0.1:1".to_owned()],
         is_learner: false,
     };
-    let bad = members.member_add(bad).await.unwrap_err();
-    assert_eq!(
-        (bad.code(), bad.message()),
-        (
-            tonic::Code::InvalidArgument,
-            "etcdserver: given member URLs are invalid"
-        )
-    );
 
-    let elsewhere = "--peer-urls=http://127.0.0.1:1";
-    first.run(&["member", "update", &id, elsewhere]);
-    assert_eq!(member(&first, "http://127.0.0.1:1")[0], id);
-    first.run(&["member", "update", &id, &format!("--peer-urls={url}")]);
+    let refusal = members.member_add(request).await.unwrap_err();
+
+    assert_eq!(refusal.code(), tonic::Code::InvalidArgument);
+    assert_eq!(
+        refusal.message(),
+        "etcdserver: given member URLs are invalid"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_update_changes_the_peer_url_of_a_member() {
+    let pair = Pair::start().await;
+    let elsewhere = "http://127.0.0.1:1";
+
+    let flag = format!("--peer-urls={elsewhere}");
+    pair.voter
+        .run(&["member", "update", &pair.learner_id, &flag]);
+
+    assert_eq!(id_of(&pair.voter, elsewhere), pair.learner_id);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -272,6 +318,7 @@ async fn membership_responses_have_the_member_and_no_revision() {
         peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
         is_learner: true,
     };
+
     let added = members.member_add(add).await.unwrap().into_inner();
     let new = added.member.unwrap();
     assert!(
@@ -279,6 +326,7 @@ async fn membership_responses_have_the_member_and_no_revision() {
         "{new:?}"
     );
     assert!(added.members.contains(&new), "{:?}", added.members);
+
     let peer_ur_ls = vec!["http://127.0.0.1:2".to_owned()];
     let updated = members
         .member_update(pb::MemberUpdateRequest {
@@ -294,11 +342,13 @@ async fn membership_responses_have_the_member_and_no_revision() {
         .find(|member| member.id == new.id)
         .unwrap();
     assert!(kept.is_learner, "an update changes only the URLs: {kept:?}");
+
     let removed = members
         .member_remove(pb::MemberRemoveRequest { id: new.id })
         .await
         .unwrap()
         .into_inner();
+
     for header in [added.header, updated.header, removed.header] {
         assert_eq!(
             header.unwrap().revision,
