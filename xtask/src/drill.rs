@@ -9,13 +9,15 @@ use crate::test::Selection;
 
 const TEST: &str = "e2e operations::drill::";
 const SEEDS: Range<u64> = 0..40;
-const USAGE: &str = "usage: cargo xtask drill [--seed NUMBER | --seeds FIRST..END] [--steps STEP[@MACHINE],…] [--program COMMIT | --program FILE]";
+const USAGE: &str = "usage: cargo xtask drill [--seed NUMBER | --seeds FIRST..END] [--steps STEP[@MACHINE],…] [--program COMMIT | --program FILE | --targets FILE]";
 
 struct Options<'a> {
     seeds: Range<u64>,
     /// Instead of those that a seed chooses. The test knows their names.
     steps: Option<&'a str>,
     program: Option<&'a str>,
+    /// Whether the program is optimised, and must keep the gaps that the product promises.
+    has_targets: bool,
 }
 
 pub fn command(arguments: &[String]) -> Result<(), Failure> {
@@ -36,6 +38,9 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
     if let Some(steps) = options.steps {
         selection = selection.with_variable("KONTIKI_DRILL_STEPS", PathBuf::from(steps));
     }
+    if options.has_targets {
+        selection = selection.with_variable("KONTIKI_DRILL_TARGETS", PathBuf::from("1"));
+    }
 
     let seeds = options.seeds.map(|seed| PathBuf::from(seed.to_string()));
     let report = selection.run_with_each("KONTIKI_DRILL_SEED", seeds.collect());
@@ -50,6 +55,7 @@ fn parse(arguments: &[String]) -> Option<Options<'_>> {
     let mut seeds = None;
     let mut steps = None;
     let mut program = None;
+    let mut has_targets = false;
     for pair in arguments.chunks(2) {
         let value = pair.get(1)?;
         match pair[0].as_str() {
@@ -63,6 +69,10 @@ fn parse(arguments: &[String]) -> Option<Options<'_>> {
             }
             "--steps" => steps = Some(value.as_str()),
             "--program" => program = Some(value.as_str()),
+            "--targets" => {
+                program = Some(value.as_str());
+                has_targets = true;
+            }
             _ => return None,
         }
     }
@@ -72,6 +82,7 @@ fn parse(arguments: &[String]) -> Option<Options<'_>> {
         seeds,
         steps,
         program,
+        has_targets,
     })
 }
 

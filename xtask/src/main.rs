@@ -104,7 +104,8 @@ cargo xtask <command>
            and --planted shows that it finds planted bugs; with --controllers first, controllers and scheduler instead
   model-check      run spin on the model of Raft in which followers commit, and show that it finds planted bugs
   drill    put three machines through 40 seeds of accidents and operations, mended only with the printed remedies;
-           takes --seed N, --seeds FIRST..END, --steps A,B, and --program with another program or commit
+           takes --seed N, --seeds FIRST..END, --steps A,B, and --program with another program or commit;
+           --targets FILE runs an optimised program, and fails at the gaps that the product promises
   flood [--minutes M | --seed N]  flood every port of a cluster as a client without credentials, for an hour, and check
                    its memory and that its users are served
   soak     churn pods and custom resources under faults for 36 minutes, or for --minutes M, and check that no resource

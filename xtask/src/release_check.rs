@@ -52,6 +52,11 @@ const SUITES: &[Suite] = &[
     ),
     suite("aarch64-test", "aarch64-test", PROGRAM),
     suite("drill", "drill", PROGRAM),
+    suite(
+        "drill-targets",
+        "drill --steps death,large-packets-lost,trickle,hung-disk --targets RELEASE",
+        PROGRAM,
+    ),
     suite("soak", "soak --program RELEASE", PROGRAM),
     suite("model-check", "model-check", TREE),
     suite("simulate", "simulate --minutes 60", PROGRAM),

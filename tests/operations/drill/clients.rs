@@ -44,10 +44,17 @@ spec:
 "#;
 const NODE_PORT: u16 = 30080;
 
-/// The product promises 3 s and 5 s. The rest is for a debug build on a loaded machine: a cluster
-/// that misses a fault takes 40 s or more.
-const WRITE_GAP_MAX: Duration = Duration::from_secs(20);
-const APPLICATION_GAP_MAX: Duration = Duration::from_secs(30);
+/// What the product promises. `cargo xtask drill --targets` holds an optimised build to it.
+const TARGETS: GapLimits = GapLimits {
+    writes: Duration::from_secs(3),
+    application: Duration::from_secs(5),
+};
+/// These allow for a debug build on a loaded machine. A cluster that misses a fault takes 40 s or
+/// more.
+const LENIENT: GapLimits = GapLimits {
+    writes: Duration::from_secs(20),
+    application: Duration::from_secs(30),
+};
 
 const CALL_PACE: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,6 +65,11 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const LEASES: usize = 16;
 /// Only every third call meets a dead replica, so an outage ends after this long without a failure.
 const CALM: Duration = Duration::from_secs(3);
+
+struct GapLimits {
+    writes: Duration,
+    application: Duration,
+}
 
 /// What goes on through a step. The rest is only measured.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -151,10 +163,16 @@ impl Clients {
 
 impl Gaps {
     pub fn are_too_long(&self) -> bool {
-        let exceeds = |gaps: &[Duration], max: Duration| gaps.iter().any(|gap| *gap > max);
-        (self.promise != Promise::Nothing && exceeds(&self.writes, WRITE_GAP_MAX))
-            || (self.promise == Promise::Everything
-                && exceeds(&self.application, APPLICATION_GAP_MAX))
+        let has_targets = std::env::var_os("KONTIKI_DRILL_TARGETS").is_some();
+        let limits = if has_targets { TARGETS } else { LENIENT };
+        let writes_paused = self.writes.iter().any(|gap| *gap > limits.writes);
+        let calls_failed = self.application.iter().any(|gap| *gap > limits.application);
+
+        match self.promise {
+            Promise::Nothing => false,
+            Promise::Writes => writes_paused,
+            Promise::Everything => writes_paused || calls_failed,
+        }
     }
 }
 
