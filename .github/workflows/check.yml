@@ -33,7 +33,8 @@ jobs:
       options: --privileged --init --cgroupns=host --volume /tmp --volume /var/tmp
     steps:
     - uses: actions/checkout@v5
-      with: {persist-credentials: false}
+      # A lint compares the public items with those of the latest release.
+      with: {persist-credentials: false, fetch-depth: 0}
     - uses: ./.github/actions/prepare
       with:
         cache: ${{ matrix.command }}

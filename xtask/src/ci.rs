@@ -9,7 +9,7 @@ use crate::process::{
     workspace,
 };
 use crate::test::Selection;
-use crate::{demo, layers, pinned, setup, suites, tiers, web_view};
+use crate::{demo, layers, new_items, pinned, setup, suites, tiers, web_view};
 
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
@@ -77,6 +77,7 @@ fn check_sources() -> Result<(), Failure> {
     ensure_components()?;
     timed("format", cargo("fmt").args(["--all", "--check"]))?;
     layers::check()?;
+    new_items::check()?;
     lint_scripts()?;
     lint_workflows()?;
     web_view::check_script()?;

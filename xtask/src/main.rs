@@ -32,6 +32,7 @@ mod kubeadm;
 mod layers;
 mod limits;
 mod model;
+mod new_items;
 mod oracle;
 mod passed;
 mod pinned;
@@ -118,6 +119,7 @@ cargo xtask <command>
   aarch64-test     install the release for aarch64 in an emulated machine, and run the demonstration's Pod; takes a
                    tarball other than this tree's
   layers   check that the modules of no crate form a cycle
+  new-items  check that an item which is new since the latest release is pub only if another crate needs it
   limits   rewrite docs/reference/limits.md from the constants in the code
   lint     check format, lints, generated files, licences and documentation
   ci       what CI runs: `lint`, the quick tests, the slow ones that guard credentials and stored data, and the
@@ -177,6 +179,7 @@ fn main() -> ExitCode {
         "aarch64" => aarch64::command(),
         "aarch64-test" => emulated::test(&rest),
         "layers" => layers::check(),
+        "new-items" => new_items::check(),
         "limits" => limits::generate(),
         "lint" => ci::lint(),
         "ci" => ci::run_all(),
