@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
+use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
@@ -19,21 +19,22 @@ use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Target};
 use kontiki_rules::backoff::Backoff;
 use kontiki_rules::events::EventRecord;
-use serde_json::json;
 
 use self::failure_policy::Consequence;
 use self::tracking::Tally;
+use self::verdict::Verdict;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, OutcomeEvents, Plan, Step};
 use super::{ControllersConfig, pods};
-use crate::cluster::jobs::{FINALIZER, KIND, NO_JOB, condition, finished, spec};
+use crate::cluster::jobs::{FINALIZER, KIND, NO_JOB, finished, spec};
 
 mod failure_policy;
 mod indexes;
 pub(super) mod ownership;
 mod retired;
 mod retries;
+mod status;
 mod tracking;
 mod ttl;
 mod verdict;
@@ -58,7 +59,7 @@ impl Jobs {
 
 impl Controller for Jobs {
     fn name(&self) -> &'static str {
-        "job-controller"
+        COMPONENT
     }
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
@@ -68,18 +69,15 @@ impl Controller for Jobs {
             Changed::Namespace(change)
                 if change.object().is_terminating() && change.alters(|it| it.is_terminating()) =>
             {
-                keys.extend(
-                    cluster
-                        .jobs
-                        .in_namespace(change.object().name())
-                        .map(|job| job.key()),
-                );
+                let jobs = cluster.jobs.in_namespace(change.object().name());
+                keys.extend(jobs.map(|job| job.key()));
             }
             Changed::Pod(change) => {
                 for pod in change.old.iter().chain(&change.new) {
-                    let owner = pod.controller().filter(|o| o.kind == KIND.kind);
+                    let owner = pod.controller().filter(|owner| owner.kind == KIND.kind);
                     if owner.is_some() || pod.has_finalizer(FINALIZER) {
-                        keys.push(Key::new(pod.namespace(), owner.map_or(NO_JOB, |o| &o.name)));
+                        let name = owner.map_or(NO_JOB, |owner| &owner.name);
+                        keys.push(Key::new(pod.namespace(), name));
                     }
                     if pod.controller().is_none() {
                         keys.extend(ownership::adopters(cluster, pod));
@@ -93,25 +91,23 @@ impl Controller for Jobs {
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
         let job = cluster.jobs.get(key);
         let mut plan = match job {
-            // Another controller manages this Job.
-            Some(job)
-                if spec(job)
-                    .managed_by
-                    .as_deref()
-                    .is_some_and(|m| m != "kubernetes.io/job-controller") =>
-            {
-                Plan::nothing()
-            }
-            Some(job) => self.sync(cluster, job, now),
-            None => Plan::nothing(),
+            Some(job) if is_ours(job) => self.sync(cluster, job, now),
+            Some(_) | None => Plan::nothing(),
         };
-        plan.batches
-            .extend(release_orphans(cluster, key, job.map(|j| j.uid())).batches);
+
+        let orphans = release_orphans(cluster, key, job.map(|job| job.uid()));
+        plan.batches.extend(orphans.batches);
         plan
     }
 }
 
-/// Input of a reconcile.
+/// Whether the Job is not left to another controller.
+fn is_ours(job: &Job) -> bool {
+    let manager = spec(job).managed_by.as_deref();
+    manager.is_none_or(|name| name == "kubernetes.io/job-controller")
+}
+
+/// The input of one reconcile.
 struct View<'a> {
     cluster: &'a Cluster,
     job: &'a Job,
@@ -123,19 +119,19 @@ struct View<'a> {
 
 impl View<'_> {
     fn active(&self) -> impl Iterator<Item = &Arc<Pod>> {
-        self.pods.iter().filter(|p| pods::is_active(p))
+        self.pods.iter().filter(|pod| pods::is_active(pod))
     }
 
     fn terminating(&self) -> impl Iterator<Item = &Arc<Pod>> {
         self.pods
             .iter()
-            .filter(|p| p.is_terminating() && !pods::is_finished(p))
+            .filter(|pod| pod.is_terminating() && !pods::is_finished(pod))
     }
 
-    /// Pods that are yet to be counted. Surplus pods that the Job has deleted itself are not among
-    /// them.
+    /// Returns the pods that are yet to be counted. Surplus pods that the Job has deleted itself
+    /// are not among them.
     fn tracked(&self) -> impl Iterator<Item = &Arc<Pod>> {
-        self.pods.iter().filter(|p| p.has_finalizer(FINALIZER))
+        self.pods.iter().filter(|pod| pod.has_finalizer(FINALIZER))
     }
 
     fn is_indexed(&self) -> bool {
@@ -154,8 +150,10 @@ impl View<'_> {
         self.spec.completions.unwrap_or(0).into()
     }
 
-    /// `None` unless the pod has failed. A terminating pod counts as failed, unless the Job only
-    /// replaces pods that have ended, and is not failing itself.
+    /// Returns what the pod's failure means for the Job, or `None` if the pod has not failed.
+    ///
+    /// A terminating pod counts as failed. The exception is a Job that replaces only pods that have
+    /// ended, as long as that Job is not failing itself.
     fn failure(&self, pod: &Pod) -> Option<Consequence> {
         // The Job may have been scaled down since the pod started.
         if self.is_indexed() && indexes::of(pod).is_none_or(|index| index >= self.completions()) {
@@ -171,7 +169,7 @@ impl View<'_> {
     }
 
     fn is_failing(&self) -> bool {
-        self.job.status.as_ref().and_then(verdict::recorded) == Some("FailureTarget")
+        self.job.status.as_ref().and_then(verdict::recorded) == Some(Verdict::Failure)
     }
 
     fn only_replaces_failed(&self) -> bool {
@@ -189,16 +187,15 @@ fn outcome_events(job: &Job) -> OutcomeEvents {
     }
 }
 
-fn event(job: &Job, warning: bool, reason: &'static str, message: impl Into<String>) -> Step {
-    let about = object::reference(&KIND, job);
+/// Makes an Event of the type `Normal`.
+fn event(job: &Job, reason: &'static str, message: &str) -> EventRecord {
     EventRecord {
-        about,
+        about: object::reference(&KIND, job),
         component: COMPONENT,
-        warning,
+        warning: false,
         reason,
-        message: message.into(),
+        message: message.to_owned(),
     }
-    .into()
 }
 
 fn count<T>(items: impl Iterator<Item = T>) -> i32 {
@@ -232,17 +229,18 @@ impl Jobs {
         let mut status = old.clone();
         let mut events = Vec::new();
         if !view.is_suspended() {
-            start(&view, &mut status, &mut events);
+            status::start(&view, &mut status, &mut events);
         }
+
         let tally = tracking::count(&view, &mut status);
         let verdict = verdict::decide(&view, &mut status, &tally);
         // A Job that is over keeps its start time.
         if view.is_suspended() && verdict.is_none() {
-            suspend(&view, &mut status, &mut events);
+            status::suspend(&view, &mut status, &mut events);
         }
 
         let work = self.work(&view, &status, &tally, verdict);
-        set_counts(&view, &mut status);
+        status::set_counts(&view, &mut status);
         verdict::finish(&view, &mut status, &mut events);
 
         let retired = retired::update(&view, &work);
@@ -252,17 +250,17 @@ impl Jobs {
         // a stale status lacks the pods that another leader has counted since.
         if status != old || retired.is_some() || !work.batches.is_empty() {
             plan.then(tracking::confirm(&view, &old, &status));
-            plan.then([status_write(job, &status, retired)]);
+            plan.then([status::write(job, &status, retired)]);
         }
         plan.then(events);
         plan.then(tracking::release(&view, &status, &tally));
         plan.batches.extend(work.batches);
 
-        let wake_ups = [verdict::deadline(&view, &status), work.wake_at]
-            .into_iter()
-            .flatten();
         // An expired deadline would requeue the Job immediately until its last pod has ended.
-        wake_ups.filter(|at| *at > now).for_each(|at| plan.wake(at));
+        let wake_ups = [verdict::deadline(&view, &status), work.wake_at];
+        for at in wake_ups.into_iter().flatten().filter(|at| *at > now) {
+            plan.wake(at);
+        }
         plan
     }
 
@@ -271,11 +269,11 @@ impl Jobs {
         view: &View<'_>,
         status: &JobStatus,
         tally: &Tally,
-        verdict: Option<&str>,
+        verdict: Option<Verdict>,
     ) -> Plan {
         if view.job.is_terminating() {
             Plan::nothing()
-        } else if verdict == Some("FailureTarget") {
+        } else if verdict == Some(Verdict::Failure) {
             workers::stop(view)
         } else if verdict.is_some() || view.is_suspended() {
             workers::suspend(view)
@@ -283,68 +281,6 @@ impl Jobs {
             workers::run(view, status, tally, &self.backoff)
         }
     }
-}
-
-fn suspend(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<Step>) {
-    if condition(status, "Suspended").is_none() {
-        set_condition(
-            status,
-            "Suspended",
-            "True",
-            "JobSuspended",
-            "Job suspended",
-            view.now,
-        );
-        events.push(event(view.job, false, "Suspended", "Job suspended"));
-    }
-    // `activeDeadlineSeconds` starts over when the Job is resumed.
-    status.start_time = None;
-}
-
-/// Sets the start time, and ends a suspension.
-fn start(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<Step>) {
-    if condition(status, "Suspended").is_some() {
-        set_condition(
-            status,
-            "Suspended",
-            "False",
-            "JobResumed",
-            "Job resumed",
-            view.now,
-        );
-        events.push(event(view.job, false, "Resumed", "Job resumed"));
-    }
-    if status.start_time.is_none() {
-        status.start_time = Some(object::time(view.now));
-    }
-}
-
-fn set_condition(
-    status: &mut JobStatus,
-    kind: &str,
-    value: &str,
-    reason: &str,
-    message: &str,
-    now: Timestamp,
-) {
-    let conditions = status.conditions.get_or_insert_with(Vec::new);
-    conditions.retain(|c| c.type_ != kind);
-    conditions.push(JobCondition {
-        type_: kind.into(),
-        status: value.into(),
-        reason: (!reason.is_empty()).then(|| reason.into()),
-        message: (!message.is_empty()).then(|| message.into()),
-        last_probe_time: Some(object::time(now)),
-        last_transition_time: Some(object::time(now)),
-    });
-}
-
-/// Sets the numbers that depend only on the current pods.
-fn set_counts(view: &View<'_>, status: &mut JobStatus) {
-    let active = count(view.active());
-    status.active = (active != 0).then_some(active);
-    status.ready = Some(count(view.active().filter(|p| pods::is_ready(p))));
-    status.terminating = Some(count(view.terminating()));
 }
 
 /// Cleans up after a finished Job.
@@ -355,58 +291,19 @@ fn clean_up(view: &View<'_>) -> Plan {
     plan
 }
 
-fn status_write(job: &Job, status: &JobStatus, retired: Option<String>) -> Step {
-    let JobStatus {
-        active,
-        completed_indexes,
-        completion_time,
-        conditions,
-        failed,
-        failed_indexes,
-        ready,
-        start_time,
-        succeeded,
-        terminating,
-        uncounted_terminated_pods,
-    } = status;
-    let uncounted = uncounted_terminated_pods.as_ref();
-    // A merge patch only removes a field that is explicitly null.
-    let uncounted = json!({
-        "succeeded": uncounted.and_then(|u| u.succeeded.as_ref()),
-        "failed": uncounted.and_then(|u| u.failed.as_ref()),
-    });
-    let mut patch = json!({"status": {
-        "active": active,
-        "completedIndexes": completed_indexes,
-        "completionTime": completion_time,
-        "conditions": conditions,
-        "failed": failed,
-        "failedIndexes": failed_indexes,
-        "ready": ready,
-        "startTime": start_time,
-        "succeeded": succeeded,
-        "terminating": terminating,
-        "uncountedTerminatedPods": uncounted,
-    }});
-
-    if let Some(names) = retired {
-        patch["metadata"] = json!({"annotations": {retired::ANNOTATION: names}});
-    }
-    object::patch(&KIND, job, Some("status"), patch).into()
-}
-
 /// Removes the finalizer from pods without a Job, since nobody would count them.
 fn release_orphans(cluster: &Cluster, key: &Key, current_uid: Option<&str>) -> Plan {
     let mut plan = Plan::nothing();
     let mut checks = Vec::new();
     let mut writes = Vec::new();
     for pod in cluster.pods.by(&Index::Tracked(key.clone())) {
-        let owner = pod.controller().filter(|o| o.kind == KIND.kind);
-        if owner.is_some_and(|o| Some(o.uid.as_str()) == current_uid) {
+        let owner = pod.controller().filter(|owner| owner.kind == KIND.kind);
+        if owner.is_some_and(|owner| Some(owner.uid.as_str()) == current_uid) {
             continue;
         }
+
         // The Job may merely not be cached yet, so the API has to confirm its absence.
-        if let Some(owner) = owner.filter(|o| !cluster.graph.was_deleted(&o.uid)) {
+        if let Some(owner) = owner.filter(|owner| !cluster.graph.was_deleted(&owner.uid)) {
             let target = Target {
                 resource: KIND,
                 key: key.clone(),

@@ -14,7 +14,29 @@ pub(crate) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 /// The name under which pods that have been orphaned are reconciled.
 pub(crate) const NO_JOB: &str = "";
 
-/// The key under which the pod's finalizer is removed, if it has one.
+/// The type of a Job's condition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConditionType {
+    Suspended,
+    SuccessCriteriaMet,
+    FailureTarget,
+    Complete,
+    Failed,
+}
+
+impl ConditionType {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Suspended => "Suspended",
+            Self::SuccessCriteriaMet => "SuccessCriteriaMet",
+            Self::FailureTarget => "FailureTarget",
+            Self::Complete => "Complete",
+            Self::Failed => "Failed",
+        }
+    }
+}
+
+/// Returns the key whose reconcile removes the pod's finalizer, or `None` without a finalizer.
 pub(crate) fn tracker(pod: &Pod) -> Option<Key> {
     pod.has_finalizer(FINALIZER).then(|| {
         pod.controlled_by(&KIND)
@@ -27,19 +49,21 @@ pub(crate) fn spec(job: &Job) -> &JobSpec {
     job.spec.as_ref().unwrap_or(&NONE)
 }
 
-pub(crate) fn condition<'a>(status: &'a JobStatus, kind: &str) -> Option<&'a JobCondition> {
+/// Returns the condition of this type if it is true.
+pub(crate) fn condition(status: &JobStatus, kind: ConditionType) -> Option<&JobCondition> {
     status
         .conditions
         .iter()
         .flatten()
-        .find(|c| c.type_ == kind && c.status == "True")
+        .find(|condition| condition.type_ == kind.name() && condition.status == "True")
 }
 
+/// Returns the final condition of a Job that has finished.
 pub(crate) fn finished(status: &JobStatus) -> Option<&JobCondition> {
-    condition(status, "Complete").or_else(|| condition(status, "Failed"))
+    condition(status, ConditionType::Complete).or_else(|| condition(status, ConditionType::Failed))
 }
 
-/// `None` if the Job claims no pods.
+/// Returns the selector by which the Job claims pods, or `None` if it claims none.
 pub(crate) fn selector(job: &Job) -> Option<LabelSelector> {
     if job.is_terminating() || job.status.as_ref().and_then(finished).is_some() {
         return None;

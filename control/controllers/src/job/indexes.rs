@@ -9,8 +9,8 @@ use kontiki_informers::object::Object;
 /// Annotation and label with the completion index of a pod.
 pub(super) const ANNOTATION: &str = "batch.kubernetes.io/job-completion-index";
 
-/// The first and last index of each run. A user can name billions of indexes in a few bytes, so
-/// they are never listed.
+/// A set of indexes, kept as the first and last index of each run. A user can name billions of
+/// indexes in a few bytes, so they are never listed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Indexes(BTreeMap<i64, i64>);
 

@@ -12,15 +12,15 @@ use crate::cluster::jobs::{FINALIZER, KIND, selector};
 use crate::plan::Step;
 use crate::pods;
 
-/// The Jobs that would adopt an orphan.
+/// Finds the Jobs that would adopt an orphan.
 pub(super) fn adopters<'a>(cluster: &'a Cluster, pod: &'a Pod) -> impl Iterator<Item = Key> {
     let jobs = cluster.jobs.selecting(pod);
     jobs.filter(|job| selector(job).is_some_and(|selector| selector.matches(|key| pod.label(key))))
         .map(|job| job.key())
 }
 
-/// The writes that adopt and release. A released pod loses its finalizer afterwards, like every
-/// orphan.
+/// Returns the writes that adopt and release pods. A released pod loses its finalizer afterwards,
+/// like every orphan.
 pub(super) fn claim(cluster: &Cluster, job: &Job) -> Vec<Step> {
     let Some(selector) = selector(job) else {
         return Vec::new();
@@ -43,12 +43,12 @@ pub(super) fn claim(cluster: &Cluster, job: &Job) -> Vec<Step> {
 }
 
 fn adopt(pod: &Pod, job: &Job) -> Step {
-    let us = object::controller_reference(&KIND, job);
+    let reference = object::controller_reference(&KIND, job);
     let owners: Vec<_> = pod
         .owners()
         .iter()
-        .filter(|owner| owner.uid != us.uid)
-        .chain([&us])
+        .filter(|owner| owner.uid != reference.uid)
+        .chain([&reference])
         .collect();
     let others = pod
         .metadata

@@ -16,7 +16,7 @@ use crate::plan::Plan;
 use crate::pods;
 use crate::pods::names;
 
-/// Comma-separated suffixes of names, the oldest first.
+/// This annotation has the suffixes of the names, separated by commas, with the oldest first.
 pub(super) const ANNOTATION: &str = "kontiki/retired-pods";
 
 fn listed(job: &Job) -> impl Iterator<Item = &str> {
@@ -29,7 +29,8 @@ pub(super) fn contains(job: &Job, name: &str) -> bool {
     names::suffix(name).is_some_and(|suffix| listed(job).any(|listed| listed == suffix))
 }
 
-/// The new annotation, if it lacks a pod that has failed, is terminating, or is deleted by `work`.
+/// Returns a new value for the annotation if the current one lacks a pod that has failed, is
+/// terminating, or is deleted by `work`.
 pub(super) fn update(view: &View<'_>, work: &Plan) -> Option<String> {
     let deleted = work
         .batches
@@ -48,7 +49,7 @@ pub(super) fn update(view: &View<'_>, work: &Plan) -> Option<String> {
         .filter_map(names::suffix)
         .collect();
 
-    // More than fit would displace each other for ever.
+    // With more names than fit, they would displace each other for ever.
     let leaving: BTreeSet<&str> = all.into_iter().take(RETIRED_POD_NAMES_MAX).collect();
     if leaving.is_subset(&listed(view.job).collect()) {
         return None;

@@ -18,7 +18,7 @@ const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Failures {
     counted: u32,
-    /// By the failure policy. They still lengthen the backoff.
+    /// The failures that the failure policy ignores. They still lengthen the backoff.
     ignored: u32,
 }
 
@@ -35,7 +35,7 @@ impl Failures {
         }
     }
 
-    /// The failures of the pod's index, including its own.
+    /// Returns the failures of the pod's index, including the pod's own.
     pub(super) fn up_to(view: &View<'_>, pod: &Pod) -> Self {
         let before = Self::before(pod);
         let is_surplus = pod.is_terminating() && !pod.has_finalizer(FINALIZER);
@@ -69,7 +69,7 @@ impl Failures {
     }
 }
 
-/// The latest pod of each index. Empty unless the Job has a limit per index.
+/// Finds the latest pod of each index, if the Job has a limit per index.
 pub(super) fn latest<'a>(view: &'a View<'_>) -> BTreeMap<i64, &'a Pod> {
     let mut latest = BTreeMap::new();
     if view.spec.backoff_limit_per_index.is_none() {

@@ -16,14 +16,15 @@ use crate::garbage_collector::FOREGROUND;
 use crate::plan::Step;
 use crate::{limits, pods};
 
-/// Totals, including pods that are yet to be moved to the counters.
+/// The totals of a Job, including the pods that are yet to be moved to its counters.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub succeeded: i64,
     pub failed: i64,
     pub succeeded_indexes: Indexes,
     pub failed_indexes: Indexes,
-    /// Uids of pods whose failure is not counted until their successor exists: see [`retries`].
+    /// The uids of pods whose failure is not counted until their successor exists. See
+    /// [`retries`].
     held: BTreeSet<String>,
 }
 
@@ -36,21 +37,44 @@ impl Tally {
     }
 }
 
+/// The uids in `status.uncountedTerminatedPods`, where a missing list is an empty one.
+struct Uncounted {
+    succeeded: Vec<String>,
+    failed: Vec<String>,
+}
+
+impl Uncounted {
+    fn of(status: &JobStatus) -> Self {
+        let lists = status.uncounted_terminated_pods.clone().unwrap_or_default();
+        Self {
+            succeeded: lists.succeeded.unwrap_or_default(),
+            failed: lists.failed.unwrap_or_default(),
+        }
+    }
+
+    fn contains(&self, pod: &Pod) -> bool {
+        let mut uids = self.succeeded.iter().chain(&self.failed);
+        uids.any(|uid| uid == pod.uid())
+    }
+}
+
+impl From<Uncounted> for UncountedTerminatedPods {
+    fn from(Uncounted { succeeded, failed }: Uncounted) -> Self {
+        Self {
+            succeeded: (!succeeded.is_empty()).then_some(succeeded),
+            failed: (!failed.is_empty()).then_some(failed),
+        }
+    }
+}
+
 /// Moves pods without finalizer to the counters, and lists newly finished ones as uncounted.
 pub(super) fn count(view: &View<'_>, status: &mut JobStatus) -> Tally {
-    let mut uncounted = status.uncounted_terminated_pods.take().unwrap_or_default();
-    let kept: BTreeSet<&str> = view.tracked().map(|p| p.uid()).collect();
+    let mut uncounted = Uncounted::of(status);
+    let tracked: BTreeSet<&str> = view.tracked().map(|pod| pod.uid()).collect();
     let mut succeeded = status.succeeded.unwrap_or(0);
     let mut failed = status.failed.unwrap_or(0);
-    for (uids, counter) in [
-        (&mut uncounted.succeeded, &mut succeeded),
-        (&mut uncounted.failed, &mut failed),
-    ] {
-        let uids = uids.get_or_insert_with(Vec::new);
-        let before = uids.len();
-        uids.retain(|uid| kept.contains(uid.as_str()));
-        *counter += i32::try_from(before - uids.len()).unwrap_or(0);
-    }
+    succeeded += remove_released(&mut uncounted.succeeded, &tracked);
+    failed += remove_released(&mut uncounted.failed, &tracked);
 
     let mut tally = Tally::default();
     if view.is_indexed() {
@@ -59,28 +83,24 @@ pub(super) fn count(view: &View<'_>, status: &mut JobStatus) -> Tally {
     }
     track_finished(view, &mut uncounted, &tally);
 
-    let waiting = |uids: &Option<Vec<String>>| uids.as_ref().map_or(0, |u| u.len() as i64);
-    tally.succeeded = i64::from(succeeded) + waiting(&uncounted.succeeded);
+    tally.succeeded = i64::from(succeeded) + uncounted.succeeded.len() as i64;
     tally.failed =
-        i64::from(failed) + waiting(&uncounted.failed) + held_failures(view, &uncounted, &tally);
+        i64::from(failed) + uncounted.failed.len() as i64 + held_failures(view, &uncounted, &tally);
 
     status.succeeded = (succeeded != 0).then_some(succeeded);
     status.failed = (failed != 0).then_some(failed);
-    uncounted.succeeded = uncounted.succeeded.filter(|u| !u.is_empty());
-    uncounted.failed = uncounted.failed.filter(|u| !u.is_empty());
-    status.uncounted_terminated_pods = Some(uncounted);
+    status.uncounted_terminated_pods = Some(uncounted.into());
     tally
 }
 
-/// These are not in the status yet, but already count for `backoffLimit`.
-fn held_failures(view: &View<'_>, uncounted: &UncountedTerminatedPods, tally: &Tally) -> i64 {
-    let is_listed = |pod: &Pod| {
-        uncounted
-            .failed
-            .iter()
-            .flatten()
-            .any(|uid| uid == pod.uid())
-    };
+/// Removes the uids of pods that have lost their finalizer, and returns their number.
+fn remove_released(uids: &mut Vec<String>, tracked: &BTreeSet<&str>) -> i32 {
+    super::count(uids.extract_if(.., |uid| !tracked.contains(uid.as_str())))
+}
+
+/// Counts the held failures. They are not in the status yet, but already count for `backoffLimit`.
+fn held_failures(view: &View<'_>, uncounted: &Uncounted, tally: &Tally) -> i64 {
+    let is_listed = |pod: &Pod| uncounted.failed.iter().any(|uid| uid == pod.uid());
     let held = view.tracked().filter(|pod| tally.held.contains(pod.uid()));
     super::count(held.filter(|pod| needs_counting(view, pod) && !is_listed(pod))).into()
 }
@@ -125,53 +145,52 @@ fn count_indexes(view: &View<'_>, status: &mut JobStatus) -> Tally {
     tally
 }
 
-fn track_finished(view: &View<'_>, uncounted: &mut UncountedTerminatedPods, tally: &Tally) {
-    let succeeded = uncounted.succeeded.get_or_insert_with(Vec::new);
-    let failed = uncounted.failed.get_or_insert_with(Vec::new);
-    for pod in view
+/// Lists the pods that have finished since the last reconcile as uncounted.
+fn track_finished(view: &View<'_>, uncounted: &mut Uncounted, tally: &Tally) {
+    let finished = view
         .tracked()
-        .filter(|pod| needs_counting(view, pod) && !tally.held.contains(pod.uid()))
-    {
-        if succeeded.len() + failed.len() >= limits::PODS_PER_SYNC_MAX {
+        .filter(|pod| needs_counting(view, pod) && !tally.held.contains(pod.uid()));
+
+    for pod in finished {
+        if uncounted.succeeded.len() + uncounted.failed.len() >= limits::PODS_PER_SYNC_MAX {
             break;
         }
-        if succeeded
-            .iter()
-            .chain(failed.iter())
-            .all(|uid| uid != pod.uid())
-        {
-            let list = if pods::phase(pod) == "Succeeded" {
-                &mut *succeeded
-            } else {
-                &mut *failed
-            };
-            list.push(pod.uid().to_owned());
+        if uncounted.contains(pod) {
+            continue;
+        }
+
+        if pods::phase(pod) == "Succeeded" {
+            uncounted.succeeded.push(pod.uid().to_owned());
+        } else {
+            uncounted.failed.push(pod.uid().to_owned());
         }
     }
 }
 
+/// Whether every pod that has finished is in the counters of the status.
+pub(super) fn are_all_counted(view: &View<'_>, status: &JobStatus) -> bool {
+    let lists = status.uncounted_terminated_pods.as_ref();
+    lists.is_none_or(|lists| lists.succeeded.is_none() && lists.failed.is_none())
+        && view.tracked().all(|pod| !needs_counting(view, pod))
+}
+
 /// Whether the pod has finished and adds to a counter. Succeeded indexes and ignored failures do
 /// not.
-pub(super) fn needs_counting(view: &View<'_>, pod: &Pod) -> bool {
+fn needs_counting(view: &View<'_>, pod: &Pod) -> bool {
     match view.failure(pod) {
         Some(consequence) => consequence != Consequence::Ignore,
         None => pods::phase(pod) == "Succeeded" && !view.is_indexed(),
     }
 }
 
-fn is_uncounted(status: &JobStatus, pod: &Pod) -> bool {
-    let lists = status
-        .uncounted_terminated_pods
-        .iter()
-        .flat_map(|uncounted| [&uncounted.succeeded, &uncounted.failed]);
-    lists.flatten().flatten().any(|uid| uid == pod.uid())
-}
-
-/// Has the API confirm the pods that `new` lists first. The cache may still show the finalizer of
-/// one that another leader has counted.
+/// Has the API confirm the finalizer of each pod that `new` lists as uncounted and `old` does not.
+/// The cache may still show the finalizer of a pod that another leader has counted.
 pub(super) fn confirm(view: &View<'_>, old: &JobStatus, new: &JobStatus) -> Vec<Step> {
+    let listed_before = Uncounted::of(old);
+    let listed = Uncounted::of(new);
+
     view.tracked()
-        .filter(|pod| is_uncounted(new, pod) && !is_uncounted(old, pod))
+        .filter(|pod| listed.contains(pod) && !listed_before.contains(pod))
         .map(|pod| Action::RequireFinalizer {
             target: object::target(&Resource::POD, pod.as_ref()),
             uid: pod.uid().to_owned(),
@@ -191,9 +210,10 @@ pub(super) fn release(view: &View<'_>, status: &JobStatus, tally: &Tally) -> Vec
             && !tally.held.contains(pod.uid())
     };
 
+    let uncounted = Uncounted::of(status);
     let done = view
         .tracked()
-        .filter(|pod| is_uncounted(status, pod) || is_free(pod));
+        .filter(|pod| uncounted.contains(pod) || is_free(pod));
     done.map(|pod| pods::remove_finalizer(pod, FINALIZER).into())
         .collect()
 }

@@ -9,121 +9,178 @@ use kontiki_informers::object;
 
 use super::failure_policy::Consequence;
 use super::indexes::Indexes;
+use super::status::Transition;
 use super::tracking::{self, Tally};
-use super::{View, event, set_condition};
-use crate::cluster::jobs::condition;
+use super::{View, event};
+use crate::cluster::jobs::{ConditionType, condition};
 use crate::plan::Step;
 
-const FAILURES: [&str; 5] = [
-    "PodFailurePolicy",
-    "BackoffLimitExceeded",
-    "DeadlineExceeded",
-    "MaxFailedIndexesExceeded",
-    "FailedIndexes",
-];
+/// The API server sets this default, as Kubernetes does.
+const BACKOFF_LIMIT_DEFAULT: i32 = 6;
 
-/// Decides whether the Job is over, and records the verdict as a condition. Returns its type, also
-/// if it was recorded before.
-pub(super) fn decide(
-    view: &View<'_>,
-    status: &mut JobStatus,
-    tally: &Tally,
-) -> Option<&'static str> {
-    if recorded(status).is_none() {
-        if let Some((reason, message)) = failure(view, status, tally) {
-            set_condition(status, "FailureTarget", "True", reason, &message, view.now);
-        } else if may_succeed(view, status)
-            && let Some((reason, message)) = success(view, tally)
-        {
-            set_condition(
-                status,
-                "SuccessCriteriaMet",
-                "True",
-                reason,
-                &message,
-                view.now,
-            );
+/// How a Job is going to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Success,
+    Failure,
+}
+
+/// Why a Job fails.
+#[derive(Clone, Copy, Debug)]
+enum FailureReason {
+    PodFailurePolicy,
+    BackoffLimitExceeded,
+    DeadlineExceeded,
+    MaxFailedIndexesExceeded,
+    FailedIndexes,
+}
+
+/// A verdict, with the reason and the message for its condition.
+struct Finding {
+    verdict: Verdict,
+    reason: &'static str,
+    message: String,
+}
+
+impl Verdict {
+    /// Returns the condition that records the verdict while pods may still run.
+    fn interim_condition(self) -> ConditionType {
+        match self {
+            Self::Success => ConditionType::SuccessCriteriaMet,
+            Self::Failure => ConditionType::FailureTarget,
         }
     }
-    recorded(status)
+
+    fn final_condition(self) -> ConditionType {
+        match self {
+            Self::Success => ConditionType::Complete,
+            Self::Failure => ConditionType::Failed,
+        }
+    }
 }
 
-/// As upstream, a finished Job has a start time, unless it had nothing to do.
-fn may_succeed(view: &View<'_>, status: &JobStatus) -> bool {
-    status.start_time.is_some() || view.spec.completions == Some(0)
+impl FailureReason {
+    const ALL: [Self; 5] = [
+        Self::PodFailurePolicy,
+        Self::BackoffLimitExceeded,
+        Self::DeadlineExceeded,
+        Self::MaxFailedIndexesExceeded,
+        Self::FailedIndexes,
+    ];
+
+    fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|reason| reason.name() == name)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::PodFailurePolicy => "PodFailurePolicy",
+            Self::BackoffLimitExceeded => "BackoffLimitExceeded",
+            Self::DeadlineExceeded => "DeadlineExceeded",
+            Self::MaxFailedIndexesExceeded => "MaxFailedIndexesExceeded",
+            Self::FailedIndexes => "FailedIndexes",
+        }
+    }
+
+    fn with_message(self, message: impl Into<String>) -> Finding {
+        Finding {
+            verdict: Verdict::Failure,
+            reason: self.name(),
+            message: message.into(),
+        }
+    }
 }
 
-/// The type of the condition that holds the verdict.
-pub(super) fn recorded(status: &JobStatus) -> Option<&'static str> {
-    ["FailureTarget", "SuccessCriteriaMet"]
+/// Decides whether the Job is over, and records the verdict as a condition. A verdict that was
+/// recorded before stands.
+pub(super) fn decide(view: &View<'_>, status: &mut JobStatus, tally: &Tally) -> Option<Verdict> {
+    if let Some(verdict) = recorded(status) {
+        return Some(verdict);
+    }
+
+    let finding = failure(view, status, tally).or_else(|| success(view, status, tally))?;
+    let transition = Transition {
+        kind: finding.verdict.interim_condition(),
+        is_true: true,
+        reason: finding.reason,
+        message: &finding.message,
+    };
+    transition.apply(status, view.now);
+    Some(finding.verdict)
+}
+
+/// Reads the verdict from the Job's conditions.
+pub(super) fn recorded(status: &JobStatus) -> Option<Verdict> {
+    [Verdict::Failure, Verdict::Success]
         .into_iter()
-        .find(|kind| condition(status, kind).is_some())
+        .find(|verdict| condition(status, verdict.interim_condition()).is_some())
 }
 
-/// The reason, one of [`FAILURES`], and the message.
-fn failure(view: &View<'_>, status: &JobStatus, tally: &Tally) -> Option<(&'static str, String)> {
+fn failure(view: &View<'_>, status: &JobStatus, tally: &Tally) -> Option<Finding> {
     for pod in view.tracked() {
         if let Some(Consequence::FailJob { message }) = view.failure(pod) {
-            return Some(("PodFailurePolicy", message));
+            return Some(FailureReason::PodFailurePolicy.with_message(message));
         }
     }
 
-    let limit = i64::from(view.spec.backoff_limit.unwrap_or(6));
+    let backoff_limit = i64::from(view.spec.backoff_limit.unwrap_or(BACKOFF_LIMIT_DEFAULT));
+    if tally.failed > backoff_limit || too_many_restarts(view, backoff_limit) {
+        let message = "Job has reached the specified backoff limit";
+        return Some(FailureReason::BackoffLimitExceeded.with_message(message));
+    }
+
+    if deadline(view, status).is_some_and(|at| at <= view.now) {
+        let message = "Job was active longer than specified deadline";
+        return Some(FailureReason::DeadlineExceeded.with_message(message));
+    }
+
     let failed_indexes = tally.failed_indexes.len();
-    let (reason, message) = if tally.failed > limit || too_many_restarts(view, limit) {
-        (
-            "BackoffLimitExceeded",
-            "Job has reached the specified backoff limit",
-        )
-    } else if deadline(view, status).is_some_and(|at| at <= view.now) {
-        (
-            "DeadlineExceeded",
-            "Job was active longer than specified deadline",
-        )
-    } else if view
-        .spec
-        .max_failed_indexes
-        .is_some_and(|most| failed_indexes > most.into())
-    {
-        (
-            "MaxFailedIndexesExceeded",
-            "Job has exceeded the specified maximal number of failed indexes",
-        )
-    } else if failed_indexes > 0 && failed_indexes + tally.succeeded >= view.completions() {
-        ("FailedIndexes", "Job has failed indexes")
-    } else {
-        return None;
-    };
-    Some((reason, message.to_owned()))
+    let failed_indexes_max = view.spec.max_failed_indexes.map(i64::from);
+    if failed_indexes_max.is_some_and(|max| failed_indexes > max) {
+        let message = "Job has exceeded the specified maximal number of failed indexes";
+        return Some(FailureReason::MaxFailedIndexesExceeded.with_message(message));
+    }
+
+    let have_all_ended = failed_indexes + tally.succeeded >= view.completions();
+    (failed_indexes > 0 && have_all_ended)
+        .then(|| FailureReason::FailedIndexes.with_message("Job has failed indexes"))
 }
 
-fn success(view: &View<'_>, tally: &Tally) -> Option<(&'static str, String)> {
-    let mut rules = view
+fn success(view: &View<'_>, status: &JobStatus, tally: &Tally) -> Option<Finding> {
+    // As upstream, a finished Job has a start time, unless it had nothing to do.
+    if status.start_time.is_none() && view.spec.completions != Some(0) {
+        return None;
+    }
+
+    let met_rule = view
         .spec
         .success_policy
         .iter()
-        .flat_map(|policy| &policy.rules);
-    if let Some(index) =
-        rules.position(|rule| is_met(rule, &tally.succeeded_indexes, view.completions()))
-    {
-        return Some(("SuccessPolicy", format!("Matched rules at index {index}")));
+        .flat_map(|policy| &policy.rules)
+        .position(|rule| is_met(rule, &tally.succeeded_indexes, view.completions()));
+    if let Some(index) = met_rule {
+        return Some(Finding {
+            verdict: Verdict::Success,
+            reason: "SuccessPolicy",
+            message: format!("Matched rules at index {index}"),
+        });
     }
 
-    is_complete(view, tally).then(|| {
-        (
-            "CompletionsReached",
-            "Reached expected number of succeeded pods".to_owned(),
-        )
+    is_complete(view, tally).then(|| Finding {
+        verdict: Verdict::Success,
+        reason: "CompletionsReached",
+        message: "Reached expected number of succeeded pods".to_owned(),
     })
 }
 
 /// Whether enough of the rule's indexes have succeeded. Without a count, all of them must.
 fn is_met(rule: &SuccessPolicyRule, succeeded: &Indexes, completions: i64) -> bool {
-    let wanted = rule
+    let listed = rule
         .succeeded_indexes
         .as_deref()
         .map(|text| Indexes::parse(Some(text), completions));
-    let wanted = wanted.as_ref().unwrap_or(succeeded);
+    let wanted = listed.as_ref().unwrap_or(succeeded);
+
     let in_both = wanted.len() + succeeded.len() - wanted.union(succeeded).len();
     in_both > 0 && in_both >= rule.succeeded_count.map_or(wanted.len(), i64::from)
 }
@@ -132,21 +189,19 @@ fn is_met(rule: &SuccessPolicyRule, succeeded: &Indexes, completions: i64) -> bo
 /// as failures.
 fn too_many_restarts(view: &View<'_>, limit: i64) -> bool {
     let template = view.spec.template.spec.as_ref();
-    if template.and_then(|s| s.restart_policy.as_deref()) != Some("OnFailure") {
+    if template.and_then(|spec| spec.restart_policy.as_deref()) != Some("OnFailure") {
         return false;
     }
 
     let restarts: i64 = view
         .active()
         .filter_map(|pod| pod.status.as_ref())
-        .flat_map(|s| {
-            s.init_container_statuses
-                .iter()
-                .flatten()
-                .chain(s.container_statuses.iter().flatten())
-        })
-        .map(|c| i64::from(c.restart_count))
+        .flat_map(|status| [&status.init_container_statuses, &status.container_statuses])
+        .flatten()
+        .flatten()
+        .map(|container| i64::from(container.restart_count))
         .sum();
+
     // As upstream, restarts only have to reach the limit, while failed pods have to exceed it.
     if limit == 0 {
         restarts > 0
@@ -164,7 +219,7 @@ fn is_complete(view: &View<'_>, tally: &Tally) -> bool {
     }
 }
 
-/// When `activeDeadlineSeconds` expires.
+/// Returns the time at which `activeDeadlineSeconds` expires.
 pub(super) fn deadline(view: &View<'_>, status: &JobStatus) -> Option<Timestamp> {
     let seconds = view.spec.active_deadline_seconds?;
     let started = status.start_time.as_ref()?.0;
@@ -173,29 +228,37 @@ pub(super) fn deadline(view: &View<'_>, status: &JobStatus) -> Option<Timestamp>
 
 /// Sets the final condition if there is a verdict, no pod is running and all are counted.
 pub(super) fn finish(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<Step>) {
+    let Some(verdict) = recorded(status) else {
+        return;
+    };
     let is_idle = view.active().next().is_none() && view.terminating().next().is_none();
-    let uncounted = status.uncounted_terminated_pods.as_ref();
-    let is_counted = uncounted.is_none_or(|u| u.succeeded.is_none() && u.failed.is_none())
-        && view.tracked().all(|p| !tracking::needs_counting(view, p));
-    if !is_idle || !is_counted {
+    if !is_idle || !tracking::are_all_counted(view, status) {
         return;
     }
 
-    if let Some(target) = condition(status, "FailureTarget").cloned() {
-        let reason = target.reason.unwrap_or_default();
-        let message = target.message.unwrap_or_default();
-        set_condition(status, "Failed", "True", &reason, &message, view.now);
-        // An Event's reason is a static string.
-        let reason = FAILURES
-            .into_iter()
-            .find(|known| *known == reason)
-            .unwrap_or("Failed");
-        events.push(event(view.job, true, reason, message));
-    } else if let Some(target) = condition(status, "SuccessCriteriaMet").cloned() {
-        let reason = target.reason.unwrap_or_default();
-        let message = target.message.unwrap_or_default();
-        set_condition(status, "Complete", "True", &reason, &message, view.now);
-        status.completion_time = Some(object::time(view.now));
-        events.push(event(view.job, false, "Completed", "Job completed"));
+    let interim = condition(status, verdict.interim_condition());
+    let interim = interim.expect("a verdict is read from its condition");
+    let reason = interim.reason.clone().unwrap_or_default();
+    let message = interim.message.clone().unwrap_or_default();
+    let transition = Transition {
+        kind: verdict.final_condition(),
+        is_true: true,
+        reason: &reason,
+        message: &message,
+    };
+    transition.apply(status, view.now);
+
+    match verdict {
+        Verdict::Success => {
+            status.completion_time = Some(object::time(view.now));
+            events.push(event(view.job, "Completed", "Job completed").into());
+        }
+        Verdict::Failure => {
+            // Anybody who may write the status can have chosen the reason.
+            let reason = FailureReason::parse(&reason).map_or("Failed", FailureReason::name);
+            let mut failed = event(view.job, reason, &message);
+            failed.warning = true;
+            events.push(failed.into());
+        }
     }
 }

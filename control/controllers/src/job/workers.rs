@@ -22,7 +22,9 @@ use crate::plan::{Plan, Step};
 use crate::pods;
 use crate::pods::names::{self, Suffixes};
 
-/// Stops the remaining pods of a failing Job, which count as failed.
+const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
+
+/// Stops the remaining pods of a failing Job. They count as failed.
 pub(super) fn stop(view: &View<'_>) -> Plan {
     let mut plan = Plan::nothing();
     plan.then(
@@ -61,7 +63,7 @@ pub(super) fn suspend(view: &View<'_>) -> Plan {
 /// Deletes surplus pods. The finalizer is removed first, so that they do not count as failed.
 fn delete_uncounted(view: &View<'_>, unwanted: &[Arc<Pod>]) -> Plan {
     let mut plan = Plan::nothing();
-    let tracked = unwanted.iter().filter(|p| p.has_finalizer(FINALIZER));
+    let tracked = unwanted.iter().filter(|pod| pod.has_finalizer(FINALIZER));
     plan.then(tracked.map(|pod| pods::remove_finalizer(pod, FINALIZER).into()));
     plan.then(
         unwanted
@@ -112,33 +114,27 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
         return plan;
     }
 
-    let mut checks = Vec::new();
-    let batches = if view.is_indexed() {
-        pods::slow_start(create_indexed(
-            view,
-            tally,
-            missing,
-            backoff,
-            &mut plan,
-            &mut checks,
-        ))
-    } else {
-        // One at a time: a new leader continues after the highest name that it sees, so a create
-        // that a later one had overtaken would exceed the parallelism.
-        create(view, missing, &mut checks)
-            .into_iter()
-            .map(|step| vec![step])
-            .collect()
-    };
     debug_assert!(
         status.start_time.is_some(),
         "a job has a start time before it creates pods"
     );
+    let mut checks = Vec::new();
+    let batches = if view.is_indexed() {
+        let creates = create_indexed(view, tally, missing, backoff, &mut plan, &mut checks);
+        pods::slow_start(creates)
+    } else {
+        // These go one at a time. A new leader continues after the highest name that it sees, so a
+        // create that a later one had overtaken would exceed the parallelism.
+        let creates = create(view, missing, &mut checks);
+        creates.into_iter().map(|step| vec![step]).collect()
+    };
+
     plan.then(checks);
     plan.batches.extend(batches);
     plan
 }
 
+/// Returns the number of pods that should be running.
 fn wanted(view: &View<'_>, tally: &Tally, running: i64) -> i64 {
     match view.spec.completions {
         Some(completions) => {
@@ -150,7 +146,7 @@ fn wanted(view: &View<'_>, tally: &Tally, running: i64) -> i64 {
     }
 }
 
-/// Separates pods whose index is done, out of range or a duplicate.
+/// Returns the pods to keep, and the pods whose index is done, out of range or a duplicate.
 fn split_duplicates(
     view: &View<'_>,
     mut active: Vec<Arc<Pod>>,
@@ -172,13 +168,14 @@ fn split_duplicates(
         })
 }
 
-/// The backoff doubles with each failure since the last success.
+/// Returns when the next pod may start. The backoff doubles with each failure since the last
+/// success.
 fn retry_at(view: &View<'_>, tally: &Tally, backoff: &Backoff) -> Option<Timestamp> {
     let last_success = view
         .pods
         .iter()
-        .filter(|p| pods::phase(p) == "Succeeded")
-        .map(|p| finished_at(p, view.now))
+        .filter(|pod| pods::phase(pod) == "Succeeded")
+        .map(|pod| finished_at(pod, view.now))
         .max();
 
     // Pods that the Job has stopped itself look like deleted ones that it has counted. They can be
@@ -193,58 +190,48 @@ fn retry_at(view: &View<'_>, tally: &Tally, backoff: &Backoff) -> Option<Timesta
     let failures: Vec<Timestamp> = view
         .pods
         .iter()
-        .filter(|p| view.failure(p).is_some() && !is_surplus(p))
-        .map(|p| finished_at(p, view.now))
+        .filter(|pod| view.failure(pod).is_some() && !is_surplus(pod))
+        .map(|pod| finished_at(pod, view.now))
         .filter(|at| last_success.is_none_or(|success| *at > success))
         .collect();
     let last = failures.iter().max()?;
     Some(*last + delay_after(backoff, u32::try_from(failures.len()).unwrap_or(u32::MAX)))
 }
 
-/// The delay before a failed pod is replaced.
+/// Returns the delay before a failed pod is replaced.
 fn delay_after(backoff: &Backoff, failures: u32) -> Duration {
     failures
         .checked_sub(1)
         .map_or(Duration::ZERO, |doublings| backoff.delay(doublings))
 }
 
+/// Estimates when a pod has ended, from the best evidence that it has.
 fn finished_at(pod: &Pod, now: Timestamp) -> Timestamp {
-    let status = pod.status.as_ref();
-    let ends = status
+    let last_exit = pod
+        .status
         .iter()
-        .flat_map(|s| s.container_statuses.iter().flatten());
-    let last = ends
-        .filter_map(|c| {
-            Some(
-                c.state
-                    .as_ref()?
-                    .terminated
-                    .as_ref()?
-                    .finished_at
-                    .as_ref()?
-                    .0,
-            )
-        })
+        .flat_map(|status| status.container_statuses.iter().flatten())
+        .filter_map(|container| container.state.as_ref()?.terminated.as_ref())
+        .filter_map(|terminated| terminated.finished_at.as_ref())
+        .map(|time| time.0)
         .max();
 
     // The deletion timestamp is the end of the grace period.
     let grace_s = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
     let grace = Duration::from_secs(grace_s.try_into().unwrap_or(0));
     let deadline = pod.metadata.deletion_timestamp.as_ref();
-    let deleted = deadline.and_then(|t| t.0.checked_sub(grace).ok());
+    let deleted = deadline.and_then(|time| time.0.checked_sub(grace).ok());
 
-    last.or(deleted)
-        .or_else(|| {
-            pods::condition(pod, "Ready")?
-                .last_transition_time
-                .as_ref()
-                .map(|t| t.0)
-        })
-        // A pod that its node has rejected has neither. With the current time, its backoff would
-        // never end.
-        .or(pod.metadata.creation_timestamp.as_ref().map(|t| t.0))
-        .unwrap_or(now)
-        .min(now)
+    let unready = pods::condition(pod, "Ready")
+        .and_then(|ready| ready.last_transition_time.as_ref())
+        .map(|time| time.0);
+
+    // A pod that its node has rejected has none of these. With the current time, its backoff would
+    // never end.
+    let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+
+    let ended = last_exit.or(deleted).or(unready).or(created);
+    ended.map_or(now, |time| time.min(now))
 }
 
 fn new_pod(view: &View<'_>, name: &str) -> Pod {
@@ -267,7 +254,7 @@ fn create(view: &View<'_>, count: usize, checks: &mut Vec<Step>) -> Vec<Step> {
         .collect()
 }
 
-/// `checks` gets what the API must confirm before the names are used.
+/// Chooses names for new pods. `checks` gets what the API must confirm before they are used.
 fn fresh_names(view: &View<'_>, prefix: &str, count: usize, checks: &mut Vec<Step>) -> Vec<String> {
     let namespace = view.job.namespace();
     let suffixes = Suffixes::new(prefix, view.job.uid());
@@ -277,29 +264,31 @@ fn fresh_names(view: &View<'_>, prefix: &str, count: usize, checks: &mut Vec<Ste
         .cluster
         .pods
         .named(namespace, suffixes.prefix())
-        .filter(|p| p.controller().is_some_and(|o| o.uid == view.job.uid()))
-        .map(|p| p.name());
+        .filter(|pod| {
+            pod.controller()
+                .is_some_and(|owner| owner.uid == view.job.uid())
+        })
+        .map(|pod| pod.name());
+
     let is_taken = |name: &str| {
         let is_cached = pods::is_taken(view.cluster, namespace, name);
         let is_retired = !is_cached && retired::contains(view.job, name);
         // A name is retired before its pod is deleted, so the pod may run, unseen by this cache.
         if is_retired {
-            let target = Target::new(Resource::POD, namespace, name);
-            checks.push(
-                Action::RequireAbsent {
-                    target,
-                    uid: String::new(),
-                }
-                .into(),
-            );
+            checks.push(Step::from(Action::RequireAbsent {
+                target: Target::new(Resource::POD, namespace, name),
+                uid: String::new(),
+            }));
         }
         is_cached || is_retired
     };
     suffixes.fresh(seen, count, is_taken)
 }
 
-/// Creates pods for the lowest open indexes. One that is backing off keeps its place and sets the
-/// plan's wake-up, so that the choice does not depend on the time, and two leaders make the same.
+/// Creates pods for the lowest open indexes.
+///
+/// An index that is backing off keeps its place, and sets the plan's wake-up. So the choice does
+/// not depend on the time, and two leaders choose the same indexes.
 fn create_indexed(
     view: &View<'_>,
     tally: &Tally,
@@ -347,6 +336,7 @@ fn new_indexed_pod(view: &View<'_>, index: i64, checks: &mut Vec<Step>) -> Pod {
     let job = view.job;
     let names = fresh_names(view, &names::with_index(job.name(), index), 1, checks);
     let mut pod = new_pod(view, names.first().expect("27⁵ names are never all taken"));
+
     pod.metadata
         .annotations
         .get_or_insert_default()
@@ -364,11 +354,10 @@ fn new_indexed_pod(view: &View<'_>, index: i64, checks: &mut Vec<Step>) -> Pod {
             .chain(spec.init_containers.iter_mut().flatten());
         for container in containers {
             let env = container.env.get_or_insert_default();
-            if !env.iter().any(|e| e.name == "JOB_COMPLETION_INDEX") {
-                let value = Some(index.to_string());
+            if !env.iter().any(|variable| variable.name == INDEX_VARIABLE) {
                 env.push(EnvVar {
-                    name: "JOB_COMPLETION_INDEX".into(),
-                    value,
+                    name: INDEX_VARIABLE.into(),
+                    value: Some(index.to_string()),
                     value_from: None,
                 });
             }
