@@ -11,7 +11,8 @@ use kontiki_informers::object::Object;
 use super::requests::{self, Alternative, Request};
 use super::search::Pick;
 
-/// `picks` may be for other claims too. `share_id` gives a new UUID.
+/// Makes the allocation of one claim. `picks` may be for other claims too, and `share_id` gives a
+/// new UUID.
 pub(super) fn of(
     claim: &ResourceClaim,
     requests: &[&Request<'_>],
@@ -74,7 +75,8 @@ fn result(
     }
 }
 
-/// That of each class once, then that of the claim, so that the claim has the last word.
+/// Lists the configuration of each class once. That of the claim follows, so that the claim has the
+/// last word.
 fn configuration(
     claim: &ResourceClaim,
     chosen: &[&Alternative<'_>],
@@ -86,47 +88,37 @@ fn configuration(
     };
     let mut entries = Vec::new();
 
-    for first in chosen {
-        let users = chosen
+    for alternative in chosen {
+        let class = alternative.class;
+        let users: Vec<String> = chosen
             .iter()
-            .filter(|one| one.class.name() == first.class.name());
-        let names: Vec<String> = users.map(|one| one.name.clone()).collect();
-        if names[0] == first.name {
-            for config in first
-                .class
-                .spec
-                .iter()
-                .flat_map(|spec| spec.config.iter().flatten())
-            {
-                entries.push(entry(
-                    "FromClass",
-                    Some(names.clone()),
-                    config.opaque.clone(),
-                ));
-            }
+            .filter(|other| other.class.name() == class.name())
+            .map(|other| other.name.clone())
+            .collect();
+        // The first user of a class adds the configuration for all of them.
+        if users[0] != alternative.name {
+            continue;
+        }
+
+        let configs = class.spec.iter().flat_map(|spec| &spec.config).flatten();
+        for config in configs {
+            let opaque = config.opaque.clone();
+            entries.push(entry("FromClass", Some(users.clone()), opaque));
         }
     }
 
-    for config in requests::spec(claim)
-        .iter()
-        .flat_map(|spec| spec.config.iter().flatten())
-    {
-        if chosen.is_empty()
-            || chosen
-                .iter()
-                .any(|one| one.is_among(config.requests.as_deref()))
-        {
-            entries.push(entry(
-                "FromClaim",
-                config.requests.clone(),
-                config.opaque.clone(),
-            ));
+    let configs = requests::spec(claim).and_then(|spec| spec.config.as_deref());
+    for config in configs.unwrap_or_default() {
+        let names = config.requests.as_deref();
+        if chosen.is_empty() || chosen.iter().any(|one| one.is_among(names)) {
+            let opaque = config.opaque.clone();
+            entries.push(entry("FromClaim", config.requests.clone(), opaque));
         }
     }
     entries
 }
 
-/// The nodes that reach all of the devices.
+/// Selects the nodes that reach all of the devices.
 fn node_selector(picks: &[&Pick<'_>], node: &str) -> Option<NodeSelector> {
     let mut fields = Vec::new();
     let mut labels = Vec::new();
@@ -143,21 +135,11 @@ fn node_selector(picks: &[&Pick<'_>], node: &str) -> Option<NodeSelector> {
             break;
         }
 
-        // The API allows one term only.
-        for term in reach
-            .selector
-            .iter()
-            .flat_map(|selector| &selector.node_selector_terms)
-        {
-            for (all, more) in [
-                (&mut fields, &term.match_fields),
-                (&mut labels, &term.match_expressions),
-            ] {
-                for requirement in more.iter().flatten() {
-                    if !all.contains(requirement) {
-                        all.push(requirement.clone());
-                    }
-                }
+        // The API allows a selector only one term, so the requirements can simply be joined.
+        if let Some(selector) = reach.selector {
+            for term in &selector.node_selector_terms {
+                add_missing(&mut fields, term.match_fields.as_deref());
+                add_missing(&mut labels, term.match_expressions.as_deref());
             }
         }
     }
@@ -169,6 +151,14 @@ fn node_selector(picks: &[&Pick<'_>], node: &str) -> Option<NodeSelector> {
     (term != NodeSelectorTerm::default()).then(|| NodeSelector {
         node_selector_terms: vec![term],
     })
+}
+
+fn add_missing(all: &mut Vec<NodeSelectorRequirement>, more: Option<&[NodeSelectorRequirement]>) {
+    for requirement in more.unwrap_or_default() {
+        if !all.contains(requirement) {
+            all.push(requirement.clone());
+        }
+    }
 }
 
 fn unless_empty<T>(items: Vec<T>) -> Option<Vec<T>> {

@@ -6,10 +6,10 @@ use k8s_openapi::api::resource::v1::{Device, DeviceCapacity};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use kontiki_rules::quantity::{Format, Quantity};
 
-/// Of each capacity of a device, in the order of their names.
+/// The amount taken of each capacity of a device, in the order of their names.
 pub(super) type Consumption = Vec<Quantity>;
 
-/// The API has validated it.
+/// Parses a quantity that the API has validated.
 pub(super) fn parse(quantity: &ApiQuantity) -> Quantity {
     Quantity::parse(&quantity.0).unwrap_or(Quantity {
         nanos: 0,
@@ -17,7 +17,7 @@ pub(super) fn parse(quantity: &ApiQuantity) -> Quantity {
     })
 }
 
-/// `None` if even the unused device could not meet the request.
+/// Returns `None` if even the unused device could not meet the request.
 pub(super) fn consumption(
     device: &Device,
     requested: Option<&BTreeMap<String, ApiQuantity>>,

@@ -29,12 +29,12 @@ pub(crate) struct Demand<'a> {
     pod: &'a Pod,
     inventory: &'a Inventory,
     claims: Vec<&'a Arc<ResourceClaim>>,
-    /// Of the claims that have no devices yet.
+    /// The requests of the claims that have no devices yet.
     requests: Vec<Request<'a>>,
     extended: Vec<Extended<'a>>,
-    /// Steps that the searches may still take.
+    /// The steps that the searches may still take.
     pub reserve: Cell<u64>,
-    /// By node. Preemption asks about a node many times.
+    /// The result of the search on each node. Preemption asks about a node many times.
     searches: RefCell<HashMap<&'a str, Result<Vec<Pick<'a>>, Miss>>>,
     pub findings: RefCell<Findings>,
 }
@@ -42,10 +42,10 @@ pub(crate) struct Demand<'a> {
 /// What the filter has met on any node.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    /// See [`Miss::Error`].
+    /// The first [`Miss::Error`].
     pub error: Option<String>,
     pub is_exhausted: bool,
-    /// Claims whose devices alone keep the pod from a node.
+    /// The claims whose devices alone keep the pod from a node.
     pub unavailable: BTreeSet<Key>,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Findings {
 #[derive(Debug)]
 pub(crate) struct Obstacle {
     pub message: String,
-    /// A controller or the scheduler is about to remove it.
+    /// Whether a controller or the scheduler is about to remove the obstacle.
     pub is_transient: bool,
 }
 
@@ -66,9 +66,9 @@ pub(crate) struct Assignment {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Reservation {
-    /// Without a uid if it has to be created.
+    /// The claim has no uid if it is yet to be created.
     pub claim: Arc<ResourceClaim>,
-    /// `None` if the claim has its devices.
+    /// The allocation to write, unless the claim has its devices already.
     pub allocation: Option<AllocationResult>,
 }
 
@@ -89,7 +89,8 @@ impl Obstacle {
 }
 
 impl<'a> Demand<'a> {
-    /// `None` if the pod needs no devices, or if the inventory is unknown, as in a forecast.
+    /// Returns `None` if the pod needs no devices, or if the inventory is unknown, as in a
+    /// forecast.
     pub(crate) fn of(
         pod: &'a Pod,
         amounts: &Resources,
@@ -107,7 +108,7 @@ impl<'a> Demand<'a> {
             return Ok(None);
         }
 
-        // An earlier attempt has created it.
+        // An earlier attempt may have created the claim for the extended resources.
         if let Some(claim) = inventory.claims().get(&extended::claim_key(pod)) {
             check(claim, pod, true, inventory)?;
             claims.push(claim);
@@ -119,7 +120,9 @@ impl<'a> Demand<'a> {
             .iter()
             .filter(|claim| claims::allocation(claim).is_none())
         {
-            requests.extend(requests::of_claim(claim, inventory).map_err(Obstacle::lasting)?);
+            let of_claim = requests::of_claim(claim, inventory)
+                .map_err(|missing| Obstacle::lasting(missing.to_string()))?;
+            requests.extend(of_claim);
         }
 
         Ok(Some(Self {
@@ -134,7 +137,8 @@ impl<'a> Demand<'a> {
         }))
     }
 
-    /// `has` is what the node offers without DRA. As upstream, no pod is preempted for its devices.
+    /// Says why the node cannot give the pod its devices. `has` is what the node offers without
+    /// DRA. As upstream, no pod is preempted for its devices.
     pub(crate) fn refusal(&self, node: &'a Node, has: &Resources) -> Option<Refusal> {
         let mut findings = self.findings.borrow_mut();
         if let Some(claim) = self.unavailable_on(node) {
@@ -150,9 +154,9 @@ impl<'a> Demand<'a> {
             outcome
         });
 
-        Some(Refusal::always(match outcome.as_ref().err()? {
+        let reason = match outcome.as_ref().err()? {
             Miss::Shortage(_) | Miss::Conflict => "cannot allocate all claims",
-            Miss::InvalidPool(_) => "invalid resource pools were encountered",
+            Miss::InvalidPool(..) => "invalid resource pools were encountered",
             Miss::Exhausted => {
                 findings.is_exhausted = true;
                 EXHAUSTED
@@ -161,10 +165,11 @@ impl<'a> Demand<'a> {
                 findings.error.get_or_insert_with(|| error.clone());
                 "cannot allocate all claims"
             }
-        }))
+        };
+        Some(Refusal::always(reason))
     }
 
-    /// The details of a [refusal](Self::refusal).
+    /// Gives the details of a [refusal](Self::refusal).
     pub(crate) fn explanation(&self, node: &Node, has: &Resources) -> Option<String> {
         if let Some(claim) = self.unavailable_on(node) {
             return Some(format!("cannot reach the devices of claim {}", claim.key()));
@@ -182,7 +187,9 @@ impl<'a> Demand<'a> {
             Miss::Conflict => Some(
                 "has devices for each request, but not together and within the constraints".into(),
             ),
-            Miss::InvalidPool(why) => Some(format!("has the invalid pool {why}")),
+            Miss::InvalidPool((driver, pool), mistake) => {
+                Some(format!("has the invalid pool {driver}/{pool}: {mistake}"))
+            }
             Miss::Error(error) => Some(error.clone()),
             Miss::Exhausted => None,
         }
@@ -205,6 +212,8 @@ impl<'a> Demand<'a> {
             .sum()
     }
 
+    /// Returns what to write so that the pod gets the devices that were found on the node.
+    ///
     /// # Panics
     /// If the filter has not accepted the node.
     pub(crate) fn assignment(
@@ -232,7 +241,7 @@ impl<'a> Demand<'a> {
                     .collect(),
             });
 
-        // The new claim first: if a quota refuses it, no other is allocated in vain.
+        // The new claim comes first: if a quota refuses it, no other is allocated in vain.
         let all = (created.map(Arc::new).into_iter()).chain(self.claims.iter().copied().cloned());
         let reservation = |claim: Arc<ResourceClaim>| Reservation {
             allocation: (claims::allocation(&claim).is_none())
@@ -251,6 +260,7 @@ impl<'a> Demand<'a> {
         })
     }
 
+    /// Returns the extended resources for which the node has no device plugin.
     fn extended_on(&self, has: &Resources) -> impl Iterator<Item = &Extended<'a>> {
         self.extended
             .iter()
@@ -267,7 +277,7 @@ impl<'a> Demand<'a> {
     }
 }
 
-/// Those of `spec.resourceClaims`, each once.
+/// Returns the claims that `spec.resourceClaims` names, each once.
 fn listed_claims<'a>(
     pod: &Pod,
     inventory: &'a Inventory,
@@ -304,6 +314,7 @@ fn listed_claims<'a>(
     Ok(claims)
 }
 
+/// Checks that the pod can use the claim now.
 fn check(
     claim: &ResourceClaim,
     pod: &Pod,

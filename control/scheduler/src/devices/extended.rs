@@ -10,6 +10,7 @@ use k8s_openapi::api::resource::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kontiki_informers::object::{Object, controller_reference};
 use kontiki_informers::resource::{Key, Resource};
+use kontiki_rules::containers::is_sidecar;
 use kontiki_rules::devices::{EXTENDED_RESOURCE_ANNOTATION, FINALIZER, class_for_resource};
 
 use super::capacity;
@@ -17,9 +18,9 @@ use super::inventory::Inventory;
 use super::requests::{Alternative, Request};
 use crate::resources::Resources;
 
-/// So much of a pod's name is in that of its claim.
+/// A claim's name has at most this many characters of its pod's name.
 const NAME_PREFIX_LENGTH: usize = 200;
-/// And so much of its uid.
+/// A claim's name ends with this many characters of its pod's uid.
 const NAME_SUFFIX_LENGTH: usize = 8;
 
 /// What a pod needs of one resource.
@@ -30,17 +31,25 @@ pub(super) struct Extended<'a> {
     pub mappings: Vec<ContainerExtendedResourceRequest>,
 }
 
-/// What one container needs of it.
+/// What one container needs of one resource.
 #[derive(Clone)]
 struct Need<'a> {
     container: &'a str,
-    request: String,
+    request_name: String,
     count: usize,
-    /// An init container that is no sidecar.
+    /// Whether the container is an init container and no sidecar.
     is_transient: bool,
 }
 
-/// The name is no random one, so that a second attempt finds the claim of the first.
+/// The request from which a container gets devices.
+enum Source<'a> {
+    /// The request of a container that keeps running, which may be the container itself.
+    Lender(&'a Need<'a>),
+    /// The request that all init containers share for what they cannot borrow.
+    Shared,
+}
+
+/// Names the pod's claim. The name is not random, so a second attempt finds the claim of the first.
 pub(crate) fn claim_key(pod: &Pod) -> Key {
     let name: String = pod.name().chars().take(NAME_PREFIX_LENGTH).collect();
     let name = name.trim_end_matches('.');
@@ -52,29 +61,29 @@ pub(crate) fn status(pod: &Pod) -> Option<&PodExtendedResourceClaimStatus> {
     pod.status.as_ref()?.extended_resource_claim_status.as_ref()
 }
 
-/// Those of the `amounts` that a class provides.
+/// Returns each resource in `amounts` that a class provides, with that class.
 pub(crate) fn provided<'r, 'a>(
     amounts: &'r Resources,
     inventory: &'a Inventory,
 ) -> impl Iterator<Item = (&'r str, &'a DeviceClass)> {
-    (amounts.iter().filter(|(name, _)| name.contains('/'))).filter_map(|(name, _)| {
-        let classes = inventory.classes.iter().map(AsRef::as_ref);
-        Some((name, class_for_resource(classes, name)?))
-    })
+    amounts
+        .iter()
+        .filter(|(name, _)| name.contains('/'))
+        .filter_map(|(name, _)| {
+            let classes = inventory.classes.iter().map(AsRef::as_ref);
+            Some((name, class_for_resource(classes, name)?))
+        })
 }
 
 impl<'a> Extended<'a> {
-    /// An init container borrows the devices of the containers that start after it. All of them
-    /// share one more request for what that leaves open.
+    /// Plans the requests for one resource.
+    ///
+    /// An init container borrows the devices of the containers that start after it. The init
+    /// containers share one more request for the devices that they cannot borrow.
     pub(super) fn of(pod: &Pod, resource: &str, class: &'a DeviceClass) -> Self {
         let needs = needs(pod, resource);
-        let mut requests: Vec<Need<'_>> = needs
-            .iter()
-            .filter(|need| !need.is_transient)
-            .cloned()
-            .collect();
-        let mut uses: Vec<(&str, Option<&str>)> = Vec::new();
-        let mut rest: Option<Need<'_>> = None;
+        let mut sources: Vec<(&str, Source<'_>)> = Vec::new();
+        let mut shared: Option<Need<'_>> = None;
 
         for (position, need) in needs.iter().enumerate() {
             let mut missing = need.count;
@@ -82,45 +91,59 @@ impl<'a> Extended<'a> {
                 if missing == 0 {
                     break;
                 }
-                uses.push((need.container, Some(&lender.request)));
+                sources.push((need.container, Source::Lender(lender)));
                 missing = missing.saturating_sub(lender.count);
             }
 
             if missing > 0 {
-                uses.push((need.container, None));
+                sources.push((need.container, Source::Shared));
             }
-            if missing > rest.as_ref().map_or(0, |rest| rest.count) {
-                rest = Some(Need {
+            // Init containers run one at a time, so the largest shortfall covers them all.
+            if missing > shared.as_ref().map_or(0, |shared| shared.count) {
+                shared = Some(Need {
                     count: missing,
                     ..need.clone()
                 });
             }
         }
 
-        let shared = rest.as_ref().map_or("", |rest| &rest.request);
-        let mapping =
-            |(container, request): (&str, Option<&str>)| ContainerExtendedResourceRequest {
-                container_name: container.to_owned(),
-                request_name: request.unwrap_or(shared).to_owned(),
-                resource_name: resource.to_owned(),
+        let mapping = |(container, source): (&str, Source<'_>)| {
+            let provider = match source {
+                Source::Lender(lender) => lender,
+                Source::Shared => shared.as_ref().expect("a shortfall has a shared request"),
             };
-        let mappings = uses.into_iter().map(mapping).collect();
-
-        requests.extend(rest);
-        let request = |need: Need<'_>| Request {
-            claim: claim_key(pod),
-            name: need.request.clone(),
-            constraints: &[],
-            alternatives: vec![Alternative::new(need.request, class, &[], Some(need.count))],
+            ContainerExtendedResourceRequest {
+                container_name: container.to_owned(),
+                request_name: provider.request_name.clone(),
+                resource_name: resource.to_owned(),
+            }
         };
+        let requested = needs
+            .iter()
+            .filter(|need| !need.is_transient)
+            .chain(&shared);
+
         Self {
             resource: resource.to_owned(),
-            requests: requests.into_iter().map(request).collect(),
-            mappings,
+            requests: requested.map(|need| need.to_request(pod, class)).collect(),
+            mappings: sources.into_iter().map(mapping).collect(),
         }
     }
 }
 
+impl Need<'_> {
+    fn to_request<'a>(&self, pod: &Pod, class: &'a DeviceClass) -> Request<'a> {
+        let name = &self.request_name;
+        Request {
+            claim: claim_key(pod),
+            name: name.clone(),
+            constraints: &[],
+            alternatives: vec![Alternative::new(name.clone(), class, &[], Some(self.count))],
+        }
+    }
+}
+
+/// Returns the needs of the pod's containers, in the order in which the containers start.
 fn needs<'a>(pod: &'a Pod, resource: &str) -> Vec<Need<'a>> {
     let Some(spec) = &pod.spec else {
         return Vec::new();
@@ -128,16 +151,15 @@ fn needs<'a>(pod: &'a Pod, resource: &str) -> Vec<Need<'a>> {
     let inits = spec.init_containers.as_deref().unwrap_or_default();
 
     let need = |(position, container): (usize, &'a Container)| {
-        let requests = container.resources.as_ref()?.requests.as_ref()?;
-        let index = requests.keys().position(|name| name == resource)?;
-        let count = capacity::parse(&requests[resource]).units();
+        let amounts = container.resources.as_ref()?.requests.as_ref()?;
+        let index = amounts.keys().position(|name| name == resource)?;
+        let count = capacity::parse(&amounts[resource]).units();
 
         (count > 0).then(|| Need {
             container: &container.name,
-            request: format!("container-{position}-request-{index}"),
+            request_name: format!("container-{position}-request-{index}"),
             count: count as usize,
-            is_transient: position < inits.len()
-                && container.restart_policy.as_deref() != Some("Always"),
+            is_transient: position < inits.len() && !is_sidecar(container),
         })
     };
     inits
@@ -148,25 +170,20 @@ fn needs<'a>(pod: &'a Pod, resource: &str) -> Vec<Need<'a>> {
         .collect()
 }
 
-/// The claim to create.
+/// Makes the claim that the scheduler creates for the pod.
 pub(super) fn claim(pod: &Pod, requests: &[&Request<'_>]) -> ResourceClaim {
-    let request = |one: &Alternative<'_>| DeviceRequest {
-        name: one.name.clone(),
+    let device_request = |alternative: &Alternative<'_>| DeviceRequest {
+        name: alternative.name.clone(),
         exactly: Some(ExactDeviceRequest {
-            device_class_name: one.class.name().to_owned(),
-            count: one.count.map(|count| count as i64),
+            device_class_name: alternative.class.name().to_owned(),
+            count: alternative.count.map(|count| count as i64),
             ..ExactDeviceRequest::default()
         }),
         first_available: None,
     };
+    let alternatives = requests.iter().flat_map(|request| &request.alternatives);
     let devices = DeviceClaim {
-        requests: Some(
-            requests
-                .iter()
-                .flat_map(|one| &one.alternatives)
-                .map(request)
-                .collect(),
-        ),
+        requests: Some(alternatives.map(device_request).collect()),
         ..DeviceClaim::default()
     };
     let owner = OwnerReference {
@@ -204,13 +221,11 @@ mod tests {
         sidecar["restartPolicy"] = "Always".into();
         let inits = [container("early", "4"), sidecar, container("late", "4")];
         let spec = json!({"initContainers": inits, "containers": [container("main", "2")]});
+        let pod = Pod::from_value(&json!({"spec": spec})).unwrap();
         let class = DeviceClass::default();
 
-        let extended = Extended::of(
-            &Pod::from_value(&json!({"spec": spec})).unwrap(),
-            "x.example/gpu",
-            &class,
-        );
+        let extended = Extended::of(&pod, "x.example/gpu", &class);
+
         let described = extended.requests.iter().map(|request| {
             let users = extended
                 .mappings

@@ -14,7 +14,7 @@ use kontiki_informers::resource::Key;
 
 use super::claims;
 
-/// Driver and name.
+/// The name of a driver, and the name of its pool.
 pub(super) type PoolId = (String, String);
 
 #[derive(Clone, Debug, Default)]
@@ -26,7 +26,7 @@ pub struct Inventory {
     pools: HashMap<PoolId, Pool>,
     /// The pools that have a slice with this `nodeName`, which may be empty.
     pools_by_node: HashMap<String, BTreeSet<PoolId>>,
-    /// Allocations that are being written, by claim.
+    /// The allocations that are being written, by claim.
     assumed: HashMap<Key, AllocationResult>,
     /// What each claim has in [`Pool::holders`].
     held: HashMap<Key, Vec<DeviceRequestAllocationResult>>,
@@ -34,16 +34,16 @@ pub struct Inventory {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pool {
-    /// By name, and of any generation.
+    /// The slices of all generations, by name.
     pub slices: BTreeMap<String, Arc<Slice>>,
-    /// By device. No list is empty.
+    /// The allocations that hold each device. No list is empty.
     pub holders: HashMap<String, Vec<DeviceRequestAllocationResult>>,
 }
 
 #[derive(Debug)]
 pub(super) struct Slice {
     pub object: Arc<ResourceSlice>,
-    /// By the hash of a list of selectors, whether they match each device. The replicas of a
+    /// Whether a list of selectors matches each device, by the hash of the list. The replicas of a
     /// workload would otherwise run the same expressions on every node.
     pub verdicts: Mutex<HashMap<u64, Vec<Option<bool>>>>,
 }
@@ -60,7 +60,7 @@ impl Inventory {
         &self.claims
     }
 
-    /// The pools that may have devices for the node, in order.
+    /// Returns the pools that may have devices for the node, in order.
     pub(super) fn pools_near(&self, node: &str) -> impl Iterator<Item = (&PoolId, &Pool)> {
         static NONE: BTreeSet<PoolId> = BTreeSet::new();
         let [own, shared] = [node, ""].map(|name| self.pools_by_node.get(name).unwrap_or(&NONE));
@@ -81,11 +81,10 @@ impl Inventory {
                 };
                 let pool = self.pools.entry(pool_of(new)).or_default();
                 pool.slices.insert(new.name().to_owned(), Arc::new(slice));
-                (self
-                    .pools_by_node
+                self.pools_by_node
                     .entry(node_of(new).to_owned())
-                    .or_default())
-                .insert(pool_of(new));
+                    .or_default()
+                    .insert(pool_of(new));
             }
         }
         !changes.is_empty()
@@ -143,7 +142,8 @@ impl Inventory {
         self.recounted(changes)
     }
 
-    /// Late news of a former claim of that name must not free the devices of the present one.
+    /// Whether a newer claim has taken this name. Late news of the former claim must not free the
+    /// devices of the present one.
     fn is_replaced(&self, claim: &ResourceClaim) -> bool {
         self.claims.get(&claim.key()).is_some_and(|known| {
             known.uid() != claim.uid()
@@ -172,6 +172,7 @@ impl Inventory {
         changes
     }
 
+    /// Brings the holders of devices up to date with one claim.
     fn recount(&mut self, claim: &Key) {
         for result in self.held.remove(claim).unwrap_or_default() {
             let id = (result.driver.clone(), result.pool.clone());

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, NodeSelector};
 use k8s_openapi::api::resource::v1::{
@@ -20,24 +21,52 @@ pub(super) type Counters<'a> = BTreeMap<(&'a str, &'a str), i128>;
 #[derive(Debug, Default)]
 pub(super) struct Offers<'a> {
     pub devices: Vec<Offer<'a>>,
-    /// By [`Offer::pool`].
+    /// The counters of each pool, indexed by [`Offer::pool`].
     pub counters: Vec<Counters<'a>>,
-    /// Pools whose devices are left out.
+    /// The pools whose devices are left out.
     pub flawed: Vec<(&'a PoolId, Flaw)>,
 }
 
+/// Why the devices of a pool cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Flaw {
-    /// Its driver has yet to publish some of its slices.
+    /// The driver has yet to publish some of the pool's slices.
     Incomplete,
-    Invalid(String),
+    Invalid(Mistake),
 }
 
+/// A contradiction in what a driver has published about a pool.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Mistake {
+    DuplicateDevice(String),
+    DuplicateCounterSet(String),
+    UnknownCounter { set: String, name: String },
+}
+
+impl From<Mistake> for Flaw {
+    fn from(mistake: Mistake) -> Self {
+        Self::Invalid(mistake)
+    }
+}
+
+impl fmt::Display for Mistake {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::DuplicateDevice(name) => write!(f, "duplicate device name {name}"),
+            Self::DuplicateCounterSet(name) => write!(f, "duplicate counter set name {name}"),
+            Self::UnknownCounter { set, name } => {
+                write!(f, "counter {name} not found in counter set {set}")
+            }
+        }
+    }
+}
+
+/// A device that the node may be able to use.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Offer<'a> {
     pub device: &'a Device,
     pub slice: &'a Slice,
-    /// Of the device in its slice.
+    /// The position of the device in its slice.
     pub position: usize,
     pub pool: usize,
     pub holders: &'a [DeviceRequestAllocationResult],
@@ -74,21 +103,19 @@ impl<'a> Offers<'a> {
     }
 
     fn add(&mut self, pool: &'a Pool, node: &Node) -> Result<(), Flaw> {
-        let all = pool.slices.values().map(AsRef::as_ref);
-        let near = newest(
-            all.clone()
-                .filter(|slice: &&Slice| reaches(&slice.object.spec, node)),
-        );
+        let all = || pool.slices.values().map(Arc::as_ref);
+        let near = newest(all().filter(|slice| reaches(&slice.object.spec, node)));
         let Some(declared) = near.first().map(|slice| &slice.object.spec.pool) else {
             return Ok(());
         };
         let is_complete = |slices: &[&Slice]| slices.len() as i64 == declared.resource_slice_count;
 
-        // Any node can name this pool in a slice, so those of others count only if they are needed.
+        // Any node can name this pool in a slice. So the slices of other nodes count only if the
+        // pool is incomplete without them.
         let current = if is_complete(&near) {
             near.clone()
         } else {
-            newest(all)
+            newest(all())
         };
         if current[0].object.spec.pool.generation > declared.generation {
             return Ok(());
@@ -97,40 +124,39 @@ impl<'a> Offers<'a> {
             return Err(Flaw::Incomplete);
         }
 
-        // The API sees to it within one slice.
-        let mut names = HashSet::new();
-        if near.len() > 1
-            && let Some(twin) =
-                (near.iter().copied().flat_map(devices)).find(|device| !names.insert(&device.name))
-        {
-            return Err(Flaw::Invalid(format!(
-                "duplicate device name {}",
-                twin.name
-            )));
+        // The API refuses duplicate names within one slice.
+        if near.len() > 1 {
+            check_names(&near)?;
         }
-        let counters = counters(&current, pool).map_err(Flaw::Invalid)?;
+        let counters = counters(&current, pool)?;
 
         for slice in near {
-            self.devices
-                .extend(
-                    devices(slice)
-                        .iter()
-                        .enumerate()
-                        .map(|(position, device)| Offer {
-                            device,
-                            slice,
-                            position,
-                            pool: self.counters.len(),
-                            holders: pool.holders.get(&device.name).map_or(&[], Vec::as_slice),
-                        }),
-                );
+            for (position, device) in devices(slice).iter().enumerate() {
+                self.devices.push(Offer {
+                    device,
+                    slice,
+                    position,
+                    pool: self.counters.len(),
+                    holders: pool.holders.get(&device.name).map_or(&[], Vec::as_slice),
+                });
+            }
         }
         self.counters.push(counters);
         Ok(())
     }
 }
 
-/// The slices of the highest generation.
+fn check_names(slices: &[&Slice]) -> Result<(), Mistake> {
+    let mut names = HashSet::new();
+    for device in slices.iter().copied().flat_map(devices) {
+        if !names.insert(&device.name) {
+            return Err(Mistake::DuplicateDevice(device.name.clone()));
+        }
+    }
+    Ok(())
+}
+
+/// Keeps the slices of the highest generation.
 fn newest<'a>(slices: impl Iterator<Item = &'a Slice>) -> Vec<&'a Slice> {
     let generation = |slice: &&Slice| slice.object.spec.pool.generation;
     let mut slices: Vec<_> = slices.collect();
@@ -143,8 +169,8 @@ pub(super) fn devices(slice: &Slice) -> &[Device] {
     slice.object.spec.devices.as_deref().unwrap_or_default()
 }
 
-/// Devices of other nodes draw on them too.
-fn counters<'a>(slices: &[&'a Slice], pool: &Pool) -> Result<Counters<'a>, String> {
+/// Returns what is left of the pool's counters. The devices of other nodes draw on them too.
+fn counters<'a>(slices: &[&'a Slice], pool: &Pool) -> Result<Counters<'a>, Mistake> {
     let mut counters = Counters::new();
     let mut sets = HashSet::new();
     for set in slices
@@ -152,7 +178,7 @@ fn counters<'a>(slices: &[&'a Slice], pool: &Pool) -> Result<Counters<'a>, Strin
         .flat_map(|slice| slice.object.spec.shared_counters.iter().flatten())
     {
         if !sets.insert(&set.name) {
-            return Err(format!("duplicate counter set name {}", set.name));
+            return Err(Mistake::DuplicateCounterSet(set.name.clone()));
         }
         for (name, counter) in &set.counters {
             counters.insert((&set.name, name), capacity::parse(&counter.value).nanos);
@@ -161,8 +187,12 @@ fn counters<'a>(slices: &[&'a Slice], pool: &Pool) -> Result<Counters<'a>, Strin
 
     for device in slices.iter().copied().flat_map(devices) {
         for ((set, name), amount) in draws(device) {
-            let left = (counters.get_mut(&(set, name)))
-                .ok_or_else(|| format!("counter {name} not found in counter set {set}"))?;
+            let Some(left) = counters.get_mut(&(set, name)) else {
+                return Err(Mistake::UnknownCounter {
+                    set: set.to_owned(),
+                    name: name.to_owned(),
+                });
+            };
             if pool.holders.contains_key(&device.name) {
                 *left = left.saturating_sub(amount);
             }
@@ -171,14 +201,12 @@ fn counters<'a>(slices: &[&'a Slice], pool: &Pool) -> Result<Counters<'a>, Strin
     Ok(counters)
 }
 
-/// What the device takes from the counters of its pool while it is in use.
+/// Returns what the device takes from the counters of its pool while it is in use.
 pub(super) fn draws(device: &Device) -> impl Iterator<Item = ((&str, &str), i128)> {
     device.consumes_counters.iter().flatten().flat_map(|set| {
         set.counters.iter().map(|(name, counter)| {
-            (
-                (set.counter_set.as_str(), name.as_str()),
-                capacity::parse(&counter.value).nanos,
-            )
+            let key = (set.counter_set.as_str(), name.as_str());
+            (key, capacity::parse(&counter.value).nanos)
         })
     })
 }
@@ -236,11 +264,13 @@ impl<'a> Offer<'a> {
         }
     }
 
-    /// `name` has a domain, which the device may leave out if it is the driver's.
+    /// Looks up an attribute. `name` has a domain, which the device may leave out if that domain
+    /// is its driver's.
     pub(super) fn attribute(&self, name: &str) -> Option<Attribute<'a>> {
         let attributes = self.device.attributes.as_ref()?;
         let short = || name.strip_prefix(&self.spec().driver)?.strip_prefix('/');
-        attribute(attributes.get(name).or_else(|| attributes.get(short()?))?)
+        let value = attributes.get(name).or_else(|| attributes.get(short()?))?;
+        attribute(value)
     }
 
     pub(super) fn for_selectors(&self) -> device_selector::Device<'a> {
@@ -275,14 +305,12 @@ fn attribute(value: &DeviceAttribute) -> Option<Attribute<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use kontiki_informers::cache::WatchEvent;
     use serde_json::{from_value, json};
 
     use super::*;
 
-    /// The number of devices on the node `own`, whose slice has the generation 1.
+    /// Counts the devices on the node `own`, whose slice has the generation 1.
     fn offered(slice_count: i64, other_generation: i64) -> usize {
         let mut inventory = Inventory::default();
         for (node, generation) in [("own", 1), ("other", other_generation)] {

@@ -67,7 +67,7 @@ fn answer(question: &Value) -> Value {
     match allocate(question, u32::MAX.into()) {
         Ok(allocations) => json!(allocations),
         Err(Miss::Shortage(_) | Miss::Conflict) => "none".into(),
-        Err(Miss::InvalidPool(_)) => "invalid-pool".into(),
+        Err(Miss::InvalidPool(..)) => "invalid-pool".into(),
         Err(Miss::Error(_)) => "error".into(),
         Err(Miss::Exhausted) => "exhausted".into(),
     }

@@ -20,7 +20,7 @@ use super::inventory::Inventory;
 use super::offers::{self, Offer};
 use crate::limits;
 
-/// Keyed, so that nobody can write selectors that share their verdicts with others.
+/// The hash is keyed, so that nobody can write selectors that share their verdicts with others.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 #[derive(Debug)]
@@ -28,21 +28,21 @@ pub(super) struct Request<'a> {
     pub claim: Key,
     pub name: String,
     pub constraints: &'a [DeviceConstraint],
-    /// The most preferred first.
+    /// The most preferred alternative comes first.
     pub alternatives: Vec<Alternative<'a>>,
 }
 
 #[derive(Debug)]
 pub(super) struct Alternative<'a> {
-    /// `request`, or `request/subrequest`.
+    /// The name is `request`, or `request/subrequest`.
     pub name: String,
     pub class: &'a DeviceClass,
-    /// `None` for all devices that match.
+    /// The number of devices, where `None` asks for all that match.
     pub count: Option<usize>,
     pub is_admin: bool,
     pub tolerations: Option<&'a [DeviceToleration]>,
     pub capacity: Option<&'a BTreeMap<String, Quantity>>,
-    /// Those of the class first.
+    /// The CEL of the class's selectors, followed by that of the request's.
     expressions: Vec<&'a str>,
     hash: u64,
     programs: OnceCell<Result<Vec<Program>, SelectorError>>,
@@ -52,12 +52,24 @@ pub(super) fn spec(claim: &ResourceClaim) -> Option<&DeviceClaim> {
     claim.spec.as_ref()?.devices.as_ref()
 }
 
-/// # Errors
-/// If a class does not exist.
+/// A request names a DeviceClass that does not exist.
+#[derive(Debug)]
+pub(super) struct MissingClass {
+    request: String,
+    class: String,
+}
+
+impl fmt::Display for MissingClass {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { request, class } = self;
+        write!(f, "request {request}: device class {class} does not exist")
+    }
+}
+
 pub(super) fn of_claim<'a>(
     claim: &'a ResourceClaim,
     inventory: &'a Inventory,
-) -> Result<Vec<Request<'a>>, String> {
+) -> Result<Vec<Request<'a>>, MissingClass> {
     let Some(spec) = spec(claim) else {
         return Ok(Vec::new());
     };
@@ -76,14 +88,19 @@ pub(super) fn of_claim<'a>(
 fn alternatives<'a>(
     request: &'a DeviceRequest,
     inventory: &'a Inventory,
-) -> Result<Vec<Alternative<'a>>, String> {
+) -> Result<Vec<Alternative<'a>>, MissingClass> {
     // The API has two types with these fields.
     macro_rules! alternative {
         ($name:expr, $one:expr) => {{
             let name = $name;
-            let class = &$one.device_class_name;
-            let class = (inventory.classes.get(&Key::new("", class)))
-                .ok_or_else(|| format!("request {name}: device class {class} does not exist"))?;
+            let class_name = &$one.device_class_name;
+            let Some(class) = inventory.classes.get(&Key::new("", class_name)) else {
+                return Err(MissingClass {
+                    request: name,
+                    class: class_name.clone(),
+                });
+            };
+
             let count = $one.count.unwrap_or(1).max(1) as usize;
             let is_all = $one.allocation_mode.as_deref() == Some("All");
             let selectors = $one.selectors.as_deref().unwrap_or_default();
@@ -141,7 +158,7 @@ impl<'a> Alternative<'a> {
         }
     }
 
-    /// Whether a constraint or configuration for these requests applies. None means all.
+    /// Whether a constraint or configuration for these requests applies. No names mean all.
     pub(super) fn is_among(&self, names: Option<&[String]>) -> bool {
         let names = names.unwrap_or_default();
         let parent = self.name.split('/').next();
@@ -149,7 +166,7 @@ impl<'a> Alternative<'a> {
             || (names.iter()).any(|name| *name == self.name || Some(name.as_str()) == parent)
     }
 
-    /// Whether all selectors match the device. What it takes to find out comes off `steps`.
+    /// Whether all selectors match the device. The cost of the check comes off `steps`.
     pub(super) fn selects(&self, offer: &Offer<'_>, steps: &mut u64) -> Result<bool, cel::Error> {
         if self.expressions.is_empty() {
             return Ok(true);
@@ -160,14 +177,18 @@ impl<'a> Alternative<'a> {
             verdicts.clear();
         }
         let unknown = || vec![None; offers::devices(offer.slice).len()];
-
-        match &mut verdicts.entry(self.hash).or_insert_with(unknown)[offer.position] {
-            Some(verdict) => Ok(*verdict),
-            verdict => Ok(*verdict.insert(self.evaluate(offer, steps)?)),
+        let cached = &mut verdicts.entry(self.hash).or_insert_with(unknown)[offer.position];
+        if let Some(verdict) = *cached {
+            return Ok(verdict);
         }
+
+        let verdict = self.evaluate(offer, steps)?;
+        *cached = Some(verdict);
+        Ok(verdict)
     }
 
     fn evaluate(&self, offer: &Offer<'_>, steps: &mut u64) -> Result<bool, cel::Error> {
+        // Compiling costs a step for each byte.
         if self.programs.get().is_none() {
             let size: usize = self.expressions.iter().map(|text| text.len()).sum();
             *steps = steps

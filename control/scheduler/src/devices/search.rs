@@ -9,8 +9,8 @@ use kontiki_rules::devices::{rule_selects, tolerates};
 use kontiki_schema::cel;
 
 use super::capacity::{self, Consumption};
-use super::inventory::Inventory;
-use super::offers::{Flaw, Offer, Offers, draws};
+use super::inventory::{Inventory, PoolId};
+use super::offers::{Flaw, Mistake, Offer, Offers, draws};
 use super::requests::{Alternative, Request};
 use crate::limits;
 
@@ -27,7 +27,8 @@ pub(super) struct Pick<'a> {
     pub choice: Choice,
     pub offer: Offer<'a>,
     pub consumption: Consumption,
-    /// Only the first user of a shareable device does.
+    /// Whether the pick draws on the pool's counters. Of the users of a shareable device, only the
+    /// first does.
     draws_counters: bool,
 }
 
@@ -38,10 +39,11 @@ pub(super) enum Miss {
     Shortage(usize),
     /// The requests cannot be met together, or within their constraints.
     Conflict,
-    /// A pool might have helped, but for this mistake of its driver.
-    InvalidPool(String),
+    /// This pool might have helped, if its driver had not made this mistake.
+    InvalidPool(PoolId, Mistake),
+    /// The search has run out of steps.
     Exhausted,
-    /// A mistake in a claim or class. No other node is used either, so that it gets noticed.
+    /// A claim or class has an error. No other node is used either, so that the error is noticed.
     Error(String),
 }
 
@@ -52,11 +54,11 @@ struct Search<'r, 'a> {
     offers: Offers<'a>,
     picks: Vec<Pick<'a>>,
     steps: u64,
-    /// Further steps for selectors alone.
+    /// These further steps can be spent only on selectors.
     selector_steps: u64,
 }
 
-/// The picks are in the order of the requests.
+/// Picks devices for all requests, and returns the picks in the order of the requests.
 ///
 /// An ordinary pass over the node's own devices is free, so that a large cluster exhausts nothing.
 /// The rest comes off `reserve`, of which one node gets half, so that it cannot starve the others.
@@ -87,9 +89,9 @@ pub(super) fn search<'a>(
     *reserve -= lent.saturating_sub(search.steps);
 
     if let Err(Miss::Shortage(_) | Miss::Conflict) = result {
-        for ((driver, pool), flaw) in &search.offers.flawed {
-            if let Flaw::Invalid(why) = flaw {
-                return Err(Miss::InvalidPool(format!("{driver}/{pool}: {why}")));
+        for (pool, flaw) in search.offers.flawed {
+            if let Flaw::Invalid(mistake) = flaw {
+                return Err(Miss::InvalidPool(pool.clone(), mistake));
             }
         }
     }
@@ -108,6 +110,7 @@ impl<'r, 'a> Search<'r, 'a> {
         self.meet(0)?.then_some(()).ok_or(Miss::Conflict)
     }
 
+    /// Checks that no claim asks for more devices than its status can list.
     fn check_sizes(&mut self) -> Result<(), Miss> {
         let mut total: usize = 0;
         for (position, request) in self.requests.iter().enumerate() {
@@ -131,6 +134,7 @@ impl<'r, 'a> Search<'r, 'a> {
         Ok(())
     }
 
+    /// Whether the request could be met if it were the only one.
     fn may_be_met(&mut self, request: usize) -> Result<bool, Miss> {
         for choice in self.choices(request) {
             let count = self.count(choice)?;
@@ -158,7 +162,7 @@ impl<'r, 'a> Search<'r, 'a> {
             if count == 0 || count > limits::DEVICES_PER_CLAIM_MAX - so_far {
                 continue;
             }
-            // It bounds the recursion.
+            // This limit bounds the recursion.
             let limit = limits::DEVICES_PER_POD_MAX;
             if self.picks.len() + count > limit {
                 return Err(Miss::Error(format!("a pod gets at most {limit} devices")));
@@ -216,7 +220,7 @@ impl<'r, 'a> Search<'r, 'a> {
         Ok(is_met)
     }
 
-    /// The first offer from `start` on that can be picked now, if at least `count` can.
+    /// Finds the first offer from `start` on that can be picked now, if at least `count` offers can.
     fn first_of(
         &mut self,
         choice: Choice,
@@ -247,7 +251,7 @@ impl<'r, 'a> Search<'r, 'a> {
         }
     }
 
-    /// With those in use, which then fail the request.
+    /// Returns all devices that match, also those in use, which then fail the request.
     fn all_matching(&mut self, choice: Choice) -> Result<Vec<Offer<'a>>, Miss> {
         if let Some(((driver, pool), flaw)) = self.offers.flawed.first() {
             let request = self.requests[choice.request];
@@ -263,14 +267,18 @@ impl<'r, 'a> Search<'r, 'a> {
         let mut matching = Vec::new();
         for position in 0..self.offers.devices.len() {
             let offer = self.offers.devices[position];
-            matching.extend(self.matches(choice, &offer)?.map(|_| offer));
+            if self.matches(choice, &offer)?.is_some() {
+                matching.push(offer);
+            }
         }
         Ok(matching)
     }
 
-    /// What the request would consume, if this is the kind of device that it asks for.
+    /// Returns what the request would consume, if this is the kind of device that it asks for.
     fn matches(&mut self, choice: Choice, offer: &Offer<'a>) -> Result<Option<Consumption>, Miss> {
         let wanted = self.alternative(choice);
+
+        // The steps for selectors are spent first.
         let mut steps = self.steps + self.selector_steps;
         let verdict = wanted.selects(offer, &mut steps);
         self.steps = self.steps.min(steps);
@@ -290,7 +298,7 @@ impl<'r, 'a> Search<'r, 'a> {
         Ok(capacity::consumption(offer.device, wanted.capacity))
     }
 
-    /// The pick, if the device matches, and neither other claims nor earlier picks rule it out.
+    /// Makes a pick if the device matches, and neither other claims nor earlier picks rule it out.
     fn available(&mut self, choice: Choice, offer: Offer<'a>) -> Result<Option<Pick<'a>>, Miss> {
         self.spend(1 + self.picks.len() / 8 + offer.holders.len() / 8)?;
         if self.is_taken(choice, &offer) {
@@ -319,7 +327,7 @@ impl<'r, 'a> Search<'r, 'a> {
         match (self.alternative(choice).is_admin, offer.is_shareable()) {
             (true, true) => false,
             (true, false) => (self.picks_of(offer)).any(|pick| claim(pick.choice) == claim(choice)),
-            // Its driver has made it shareable since.
+            // A holder without a share got the whole device before its driver made it shareable.
             (false, true) => offer.holders.iter().any(|holder| holder.share_id.is_none()),
             (false, false) => !offer.holders.is_empty() || self.picks_of(offer).next().is_some(),
         }
@@ -414,7 +422,11 @@ impl<'r, 'a> Search<'r, 'a> {
     }
 
     fn adjust_counters(&mut self, pick: &Pick<'a>, operation: fn(i128, i128) -> i128) {
-        for (name, amount) in draws(pick.offer.device).filter(|_| pick.draws_counters) {
+        if !pick.draws_counters {
+            return;
+        }
+
+        for (name, amount) in draws(pick.offer.device) {
             let left = self.offers.counters[pick.offer.pool]
                 .entry(name)
                 .or_default();
