@@ -184,7 +184,10 @@ impl Devices {
         }
 
         for granted in self.claims.granted(pod, container) {
-            let ids = (granted.devices.into_iter()).flat_map(|(_, device)| device.cdi_ids);
+            let ids = granted
+                .devices
+                .into_iter()
+                .flat_map(|(_, device)| device.cdi_ids);
             accesses.push(Access {
                 cdi_devices: ids.map(|name| CdiDevice { name }).collect(),
                 ..Access::default()
@@ -317,7 +320,10 @@ impl Devices {
 
 /// As containerd does.
 fn make_missing_host_paths(access: &Access) -> io::Result<()> {
-    let paths = (access.mounts.iter()).map(|mount| Path::new(&mount.host_path));
+    let paths = access
+        .mounts
+        .iter()
+        .map(|mount| Path::new(&mount.host_path));
     paths
         .filter(|path| path.is_absolute() && !path.exists())
         .try_for_each(|path| std::fs::create_dir_all(path).map_err(|error| with_path(path, error)))

@@ -67,7 +67,9 @@ pub fn dns1123_label(name: &str) -> Option<String> {
         return Some(too_long(63));
     }
     if is_dns_subdomain(name) {
-        return (name.contains('.')).then(|| "must not contain dots".to_owned());
+        return name
+            .contains('.')
+            .then(|| "must not contain dots".to_owned());
     }
 
     let message = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', \

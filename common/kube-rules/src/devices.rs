@@ -33,7 +33,9 @@ pub fn claim_name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> ClaimName<'a
         return ClaimName::Shared(name);
     }
 
-    let statuses = (pod.status.as_ref())
+    let statuses = pod
+        .status
+        .as_ref()
         .and_then(|status| status.resource_claim_statuses.as_deref())
         .unwrap_or_default();
     // The controller sorts them, which keeps a pod with thousands from taking quadratic time.
@@ -43,7 +45,9 @@ pub fn claim_name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> ClaimName<'a
     };
 
     match status {
-        Some(status) => (status.resource_claim_name.as_deref())
+        Some(status) => status
+            .resource_claim_name
+            .as_deref()
             .map_or(ClaimName::Unneeded, ClaimName::Generated),
         None => ClaimName::Pending,
     }
@@ -51,7 +55,9 @@ pub fn claim_name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> ClaimName<'a
 
 /// The pod's `spec.resourceClaims`.
 pub fn entries(pod: &Pod) -> impl Iterator<Item = &PodResourceClaim> {
-    (pod.spec.iter()).flat_map(|spec| spec.resource_claims.iter().flatten())
+    pod.spec
+        .iter()
+        .flat_map(|spec| spec.resource_claims.iter().flatten())
 }
 
 /// The names of all claims that the pod has so far, with that for its extended resources.
@@ -60,7 +66,10 @@ pub fn claim_names(pod: &Pod) -> impl Iterator<Item = &str> {
         ClaimName::Shared(name) | ClaimName::Generated(name) => Some(name),
         ClaimName::Pending | ClaimName::Unneeded => None,
     });
-    let extended = (pod.status.iter()).flat_map(|status| &status.extended_resource_claim_status);
+    let extended = pod
+        .status
+        .iter()
+        .flat_map(|status| &status.extended_resource_claim_status);
 
     listed.chain(extended.map(|status| status.resource_claim_name.as_str()))
 }
@@ -75,7 +84,10 @@ pub fn is_owned_by(claim: &ResourceClaim, pod: &Pod) -> bool {
 
 /// Whether the pod may use the claim's devices.
 pub fn is_reserved_for(claim: &ResourceClaim, pod: &Pod) -> bool {
-    let mut consumers = (claim.status.iter()).flat_map(|s| s.reserved_for.iter().flatten());
+    let mut consumers = claim
+        .status
+        .iter()
+        .flat_map(|s| s.reserved_for.iter().flatten());
     consumers.any(|consumer| Some(&consumer.uid) == pod.metadata.uid.as_ref())
 }
 
@@ -90,7 +102,10 @@ pub fn class_for_resource<'a>(
 
     classes
         .filter(|class| {
-            (class.spec.iter()).any(|spec| spec.extended_resource_name.as_deref() == Some(resource))
+            class
+                .spec
+                .iter()
+                .any(|spec| spec.extended_resource_name.as_deref() == Some(resource))
         })
         .max_by_key(|class| {
             (
@@ -103,7 +118,9 @@ pub fn class_for_resource<'a>(
 /// Whether the toleration matches the taint.
 pub fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
     let allows = |field: &Option<String>, value: &str| {
-        (field.as_deref()).is_none_or(|field| field.is_empty() || field == value)
+        field
+            .as_deref()
+            .is_none_or(|field| field.is_empty() || field == value)
     };
     let allows_value = match toleration.operator.as_deref().unwrap_or_default() {
         "" | "Equal" => {

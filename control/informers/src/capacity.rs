@@ -57,6 +57,9 @@ pub fn free_bytes(
 
 /// Free space may be fragmented, so the driver's own maximum comes first.
 fn largest_volume(capacity: &CSIStorageCapacity) -> Option<i64> {
-    let size = (capacity.maximum_volume_size.as_ref()).or(capacity.capacity.as_ref())?;
+    let size = capacity
+        .maximum_volume_size
+        .as_ref()
+        .or(capacity.capacity.as_ref())?;
     Quantity::parse(&size.0).ok().map(Quantity::units)
 }

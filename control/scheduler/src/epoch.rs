@@ -49,7 +49,10 @@ impl Epoch {
         let path = Resource::RESOURCE_CLAIM.path("");
         let list = request(client, Method::GET, &path, None, JSON).await?;
         // The watch skips a claim that cannot be decoded, too.
-        let claims = (list["items"].as_array().into_iter().flatten())
+        let claims = list["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
             .filter_map(|claim| Codec::from_value(claim).ok());
 
         Ok(Begun {

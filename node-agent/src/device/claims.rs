@@ -223,7 +223,9 @@ async fn fetch(api: &dyn PodApi, pod: &Pod) -> Result<Vec<Record>, PrepareError>
     let names: BTreeSet<&str> = claim_names(pod).collect();
     let mut records = Vec::new();
     for name in names {
-        let claim = (api.resource_claim(&namespace, name).await)
+        let claim = api
+            .resource_claim(&namespace, name)
+            .await
             .map_err(|error| PrepareError::Fetch(name.to_owned(), error))?
             .ok_or_else(|| PrepareError::NotFound(name.to_owned()))?;
         records.push(Record::of(&claim, pod)?);

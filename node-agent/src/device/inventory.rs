@@ -122,7 +122,11 @@ impl Resource {
     }
 
     fn health(&self, id: &str) -> ResourceHealth {
-        let health = match (self.plugin.as_ref()).and_then(|plugin| plugin.devices.get(id)) {
+        let health = match self
+            .plugin
+            .as_ref()
+            .and_then(|plugin| plugin.devices.get(id))
+        {
             Some(true) => "Healthy",
             Some(false) => "Unhealthy",
             None => "Unknown",
@@ -196,7 +200,8 @@ pub(super) fn requests<'a>(pod: &'a Pod, resource: &str) -> Vec<(ContainerKind, 
 
 /// Whether a DRA driver provides the resource, which a plugin may have done before.
 fn is_from_claim(pod: &Pod, container: &str, resource: &str) -> bool {
-    (pod.status.iter())
+    pod.status
+        .iter()
         .flat_map(|status| &status.extended_resource_claim_status)
         .flat_map(|claim| &claim.request_mappings)
         .any(|mapping| mapping.container_name == container && mapping.resource_name == resource)

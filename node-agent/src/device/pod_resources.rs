@@ -166,7 +166,9 @@ fn resources_of(pod: &Pod, inventory: &Inventory, claims: &Claims) -> PodResourc
         .map(|(_, container)| ContainerResources {
             name: container.name.clone(),
             devices: held_by(&container.name),
-            claims: (claims.granted(pod, container).into_iter())
+            claims: claims
+                .granted(pod, container)
+                .into_iter()
                 .map(|granted| dynamic_resource(pod, granted))
                 .collect(),
         });
@@ -178,15 +180,20 @@ fn resources_of(pod: &Pod, inventory: &Inventory, claims: &Claims) -> PodResourc
 }
 
 fn dynamic_resource(pod: &Pod, granted: Granted) -> DynamicResource {
-    let devices = (granted.devices.into_iter()).map(|(driver, device)| ClaimResource {
-        cdi_devices: (device.cdi_ids.into_iter())
-            .map(|name| CdiDevice { name })
-            .collect(),
-        driver,
-        pool: device.pool,
-        name: device.name,
-        share_id: device.share_id,
-    });
+    let devices = granted
+        .devices
+        .into_iter()
+        .map(|(driver, device)| ClaimResource {
+            cdi_devices: device
+                .cdi_ids
+                .into_iter()
+                .map(|name| CdiDevice { name })
+                .collect(),
+            driver,
+            pool: device.pool,
+            name: device.name,
+            share_id: device.share_id,
+        });
 
     DynamicResource {
         claim_name: granted.claim_name,

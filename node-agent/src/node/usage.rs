@@ -94,7 +94,9 @@ impl Report {
             .iter()
             .flat_map(|base| &base.pods)
             .find(|before| before.total.id == pod.total.id);
-        let containers: Vec<Value> = (pod.containers.iter())
+        let containers: Vec<Value> = pod
+            .containers
+            .iter()
             .map(|container| {
                 let before = before.and_then(|pod| {
                     pod.containers

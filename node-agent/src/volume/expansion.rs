@@ -70,10 +70,17 @@ pub(crate) fn due(
     let is_pending = match stage(status) {
         Some(stage) => stage == PENDING || stage == IN_PROGRESS,
         // Older resizers set only the condition.
-        None => (status.conditions.iter().flatten())
+        None => status
+            .conditions
+            .iter()
+            .flatten()
             .any(|condition| condition.type_ == FILE_SYSTEM_PENDING),
     };
-    let is_shared = (status.access_modes.iter().flatten()).any(|mode| mode == "ReadWriteMany");
+    let is_shared = status
+        .access_modes
+        .iter()
+        .flatten()
+        .any(|mode| mode == "ReadWriteMany");
     let is_reported = !is_pending
         && is_shared
         && known_bytes < size_bytes

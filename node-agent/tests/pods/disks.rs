@@ -89,7 +89,9 @@ fn with(source: &Value, field: &str, value: impl Into<Value>) -> Value {
 /// The volumes are at `/v0`, `/v1` and so on.
 fn pod(kind: &str, sources: &[Value], script: &str) -> Value {
     let names = (0..sources.len()).map(|index| format!("v{index}"));
-    let volumes: Vec<_> = (names.clone().zip(sources))
+    let volumes: Vec<_> = names
+        .clone()
+        .zip(sources)
         .map(|(name, source)| json!({"name": name, kind: source}))
         .collect();
     let mounts: Vec<_> = names

@@ -94,7 +94,8 @@ impl Node {
     }
 
     fn field(&self, pod: &str, path: &str) -> String {
-        (self.machine).kubectl(&format!("get pod {pod} -o 'jsonpath={{{path}}}'"))
+        self.machine
+            .kubectl(&format!("get pod {pod} -o 'jsonpath={{{path}}}'"))
     }
 
     fn await_devices(&self, pod: &str, expected: &str) {

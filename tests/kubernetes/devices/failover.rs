@@ -185,7 +185,8 @@ fn claim_of(pod: &Pod) -> Option<&String> {
 }
 
 fn is_unschedulable(pod: &Pod) -> bool {
-    (pod.status.iter())
+    pod.status
+        .iter()
         .flat_map(|status| status.conditions.iter().flatten())
         .any(|condition| condition.reason.as_deref() == Some("Unschedulable"))
 }

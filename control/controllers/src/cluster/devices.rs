@@ -95,7 +95,9 @@ pub(crate) fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReferen
 /// Whether the pod has a device that is offered to more than one node.
 pub(crate) fn has_remote_device(cluster: &Cluster, pod: &Pod) -> bool {
     let is_remote = |device: &DeviceRequestAllocationResult| {
-        (cluster.resource_slices.by(&pool_of(device)))
+        cluster
+            .resource_slices
+            .by(&pool_of(device))
             .filter(|slice| slice.spec.node_name.is_none())
             .flat_map(|slice| slice.spec.devices.iter().flatten())
             .any(|offered| offered.name == device.device && offered.node_name.is_none())

@@ -60,7 +60,9 @@ impl Controller for DeviceEvictions {
             Changed::DeviceTaintRule(change)
                 if is_evicting(change.object()) && change.alters(|rule| &rule.spec) =>
             {
-                (cluster.resource_claims.iter())
+                cluster
+                    .resource_claims
+                    .iter()
                     .filter(|claim| rule_deadline(change.object(), claim).is_some())
                     .for_each(|claim| check(claim));
             }
@@ -137,7 +139,8 @@ pub(super) fn rule_deadline(rule: &DeviceTaintRule, claim: &ResourceClaim) -> Op
         effect: NO_EXECUTE.to_owned(),
         ..rule.spec.taint.clone()
     };
-    (allocated(claim).iter())
+    allocated(claim)
+        .iter()
         .filter(|it| devices::rule_selects(rule, &it.driver, &it.pool, &it.device))
         .filter_map(|device| deadline(device, &taint(), rule))
         .min()
@@ -177,7 +180,10 @@ fn deadline(
     source: &impl Object,
 ) -> Option<Timestamp> {
     // As upstream, a toleration without an effect gets a pod scheduled, but does not keep it.
-    let seconds = (device.tolerations.iter().flatten())
+    let seconds = device
+        .tolerations
+        .iter()
+        .flatten()
         .filter(|it| it.effect.as_deref() == Some(NO_EXECUTE) && devices::tolerates(it, taint))
         .map(|toleration| toleration.toleration_seconds);
     // `None` is the least, so a toleration without a limit wins.

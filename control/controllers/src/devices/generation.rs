@@ -60,7 +60,9 @@ impl Controller for ClaimGeneration {
             return plan;
         };
 
-        let owned: HashMap<&str, &str> = (cluster.resource_claims.owned_by(&**pod))
+        let owned: HashMap<&str, &str> = cluster
+            .resource_claims
+            .owned_by(&**pod)
             .filter_map(|claim| Some((claim.annotation(ENTRY_ANNOTATION)?, claim.name())))
             .collect();
         let cached = |name: &str| cluster.resource_claims.get(&Key::new(&key.namespace, name));
@@ -111,7 +113,8 @@ fn templated(pod: &Pod) -> impl Iterator<Item = &PodResourceClaim> {
 
 /// By entry.
 fn generated_names(pod: &Pod) -> BTreeMap<&str, Option<&str>> {
-    (pod.status.iter())
+    pod.status
+        .iter()
         .flat_map(|status| status.resource_claim_statuses.iter().flatten())
         .map(|status| (&*status.name, status.resource_claim_name.as_deref()))
         .collect()

@@ -163,7 +163,9 @@ fn describe(cluster: &Cluster, rule: &DeviceTaintRule, evicted: usize) -> (&'sta
 }
 
 fn dry_run(cluster: &Cluster, rule: &DeviceTaintRule) -> String {
-    let in_claims = (cluster.resource_claims.iter())
+    let in_claims = cluster
+        .resource_claims
+        .iter()
         .flat_map(|claim| allocated(claim))
         .filter(|it| devices::rule_selects(rule, &it.driver, &it.pool, &it.device));
     let (pods, namespaces) = pending(cluster, rule);
@@ -186,7 +188,10 @@ fn dry_run(cluster: &Cluster, rule: &DeviceTaintRule) -> String {
 fn published(cluster: &Cluster, rule: &DeviceTaintRule) -> usize {
     let mut pools: HashMap<_, BTreeMap<i64, usize>> = HashMap::new();
     for spec in cluster.resource_slices.iter().map(|slice| &slice.spec) {
-        let selected = (spec.devices.iter().flatten())
+        let selected = spec
+            .devices
+            .iter()
+            .flatten()
             .filter(|it| devices::rule_selects(rule, &spec.driver, &spec.pool.name, &it.name));
         let generations = pools.entry((&spec.driver, &spec.pool.name)).or_default();
         *generations.entry(spec.pool.generation).or_default() += selected.count();

@@ -44,7 +44,9 @@ pub fn of_pod(pod: &Value, summary: &Value) -> Option<Value> {
         .iter()
         .find(|stats| stats["podRef"]["uid"] == pod["metadata"]["uid"])?;
     let mut metrics = metrics("PodMetrics", pod, stats)?;
-    let containers: Option<Vec<Value>> = (stats["containers"].as_array()?.iter())
+    let containers: Option<Vec<Value>> = stats["containers"]
+        .as_array()?
+        .iter()
         .map(|stats| Some(json!({"name": stats["name"], "usage": usage(stats)?})))
         .collect();
     metrics["containers"] = containers

@@ -27,7 +27,10 @@ pub(super) fn consumption(
         return None;
     }
 
-    (device.capacity.iter().flatten())
+    device
+        .capacity
+        .iter()
+        .flatten()
         .map(|(name, capacity)| {
             let amount = rounded(capacity, requested.and_then(|all| all.get(name)))?;
             (0..=parse(&capacity.value).nanos)
@@ -61,7 +64,9 @@ fn rounded(capacity: &DeviceCapacity, requested: Option<&ApiQuantity>) -> Option
             }
             _ => requested,
         };
-        return (range.max.iter())
+        return range
+            .max
+            .iter()
             .all(|max| amount.nanos <= parse(max).nanos)
             .then_some(amount);
     }

@@ -23,13 +23,17 @@ pub(crate) fn allocation(claim: &ResourceClaim) -> Option<&AllocationResult> {
 }
 
 pub(crate) fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] {
-    (claim.status.as_ref())
+    claim
+        .status
+        .as_ref()
         .and_then(|status| status.reserved_for.as_deref())
         .unwrap_or_default()
 }
 
 pub(crate) fn results(allocation: &AllocationResult) -> &[DeviceRequestAllocationResult] {
-    (allocation.devices.as_ref())
+    allocation
+        .devices
+        .as_ref()
         .and_then(|devices| devices.results.as_deref())
         .unwrap_or_default()
 }
@@ -37,7 +41,10 @@ pub(crate) fn results(allocation: &AllocationResult) -> &[DeviceRequestAllocatio
 /// Whether the claim has devices that the node can reach.
 pub(crate) fn is_available_on(claim: &ResourceClaim, node: &Node) -> bool {
     allocation(claim).is_some_and(|allocation| {
-        (allocation.node_selector.as_ref()).is_none_or(|nodes| affinity::satisfies(nodes, node))
+        allocation
+            .node_selector
+            .as_ref()
+            .is_none_or(|nodes| affinity::satisfies(nodes, node))
     })
 }
 
@@ -73,7 +80,11 @@ pub(crate) fn readiness(claim: &ResourceClaim, now: Timestamp) -> Readiness {
                 failure.reason, failure.message
             ));
         }
-        is_ready &= (result.binding_conditions.iter().flatten()).all(|type_| find(type_).is_some());
+        is_ready &= result
+            .binding_conditions
+            .iter()
+            .flatten()
+            .all(|type_| find(type_).is_some());
     }
 
     let allocated_at = allocation

@@ -202,10 +202,12 @@ impl<'a> Demand<'a> {
             return 0;
         };
 
-        (picks.chunk_by(|a, b| a.choice.request == b.choice.request))
+        picks
+            .chunk_by(|a, b| a.choice.request == b.choice.request)
             .map(|picks| picks[0].choice)
             .filter(|choice| {
-                (self.requests.get(choice.request))
+                self.requests
+                    .get(choice.request)
                     .is_some_and(|request| request.alternatives.len() > 1)
             })
             .map(|choice| FIRST_CHOICE_SCORE - choice.alternative as i64)
@@ -236,15 +238,20 @@ impl<'a> Demand<'a> {
             .as_ref()
             .map(|claim| PodExtendedResourceClaimStatus {
                 resource_claim_name: claim.name().to_owned(),
-                request_mappings: (self.extended_on(has))
+                request_mappings: self
+                    .extended_on(has)
                     .flat_map(|one| one.mappings.clone())
                     .collect(),
             });
 
         // The new claim comes first: if a quota refuses it, no other is allocated in vain.
-        let all = (created.map(Arc::new).into_iter()).chain(self.claims.iter().copied().cloned());
+        let all = created
+            .map(Arc::new)
+            .into_iter()
+            .chain(self.claims.iter().copied().cloned());
         let reservation = |claim: Arc<ResourceClaim>| Reservation {
-            allocation: (claims::allocation(&claim).is_none())
+            allocation: claims::allocation(&claim)
+                .is_none()
                 .then(|| allocation::of(&claim, &requests, picks, node, share_id)),
             claim,
         };
@@ -255,7 +262,7 @@ impl<'a> Demand<'a> {
     }
 
     fn unavailable_on(&self, node: &Node) -> Option<&'a Arc<ResourceClaim>> {
-        (self.claims.iter().copied()).find(|claim| {
+        self.claims.iter().copied().find(|claim| {
             claims::allocation(claim).is_some() && !claims::is_available_on(claim, node)
         })
     }

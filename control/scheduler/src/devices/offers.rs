@@ -213,7 +213,11 @@ pub(super) fn draws(device: &Device) -> impl Iterator<Item = ((&str, &str), i128
 
 fn reaches(slice: &ResourceSliceSpec, node: &Node) -> bool {
     if slice.per_device_node_selection == Some(true) {
-        (slice.devices.iter().flatten()).any(|device| Reach::of_device(device).includes(node))
+        slice
+            .devices
+            .iter()
+            .flatten()
+            .any(|device| Reach::of_device(device).includes(node))
     } else {
         Reach::of_slice(slice).includes(node)
     }
@@ -239,7 +243,9 @@ impl<'a> Reach<'a> {
     pub(super) fn includes(self, node: &Node) -> bool {
         self.is_all
             || self.node == Some(node.name())
-            || (self.selector).is_some_and(|selector| affinity::satisfies(selector, node))
+            || self
+                .selector
+                .is_some_and(|selector| affinity::satisfies(selector, node))
     }
 }
 
@@ -297,7 +303,9 @@ impl fmt::Display for Offer<'_> {
 }
 
 fn attribute(value: &DeviceAttribute) -> Option<Attribute<'_>> {
-    (value.int.map(Attribute::Int))
+    value
+        .int
+        .map(Attribute::Int)
         .or(value.bool.map(Attribute::Bool))
         .or(value.string.as_deref().map(Attribute::String))
         .or(value.version.as_deref().map(Attribute::Version))

@@ -30,7 +30,10 @@ const ASKED_CLUSTERS: u64 = 1_000;
 const PODS_PER_CLUSTER: usize = 4;
 
 fn objects<K: Codec>(list: &Value) -> impl Iterator<Item = Arc<K>> {
-    (list.as_array().unwrap().iter()).map(|object| Arc::new(K::from_value(object).unwrap()))
+    list.as_array()
+        .unwrap()
+        .iter()
+        .map(|object| Arc::new(K::from_value(object).unwrap()))
 }
 
 fn allocate(question: &Value, mut steps: u64) -> Result<Vec<AllocationResult>, Miss> {
@@ -45,14 +48,16 @@ fn allocate(question: &Value, mut steps: u64) -> Result<Vec<AllocationResult>, M
     inventory.assume(&Key::new("", "held"), serde_json::from_value(held).unwrap());
 
     let claims: Vec<Arc<ResourceClaim>> = objects(&question["claims"]).collect();
-    let requests: Vec<_> = (claims.iter())
+    let requests: Vec<_> = claims
+        .iter()
         .flat_map(|claim| requests::of_claim(claim, &inventory).unwrap())
         .collect();
     let requests: Vec<_> = requests.iter().collect();
     let node = Codec::from_value(&question["node"]).unwrap();
 
     let picks = search(&requests, &node, &inventory, &mut steps)?;
-    Ok((claims.iter())
+    Ok(claims
+        .iter()
         .map(|claim| allocation::of(claim, &requests, &picks, "node", || "share".into()))
         .collect())
 }
@@ -81,7 +86,7 @@ fn digest(answer: &Value) -> String {
 
     let mut answer = answer.clone();
     answer.sort_all_objects();
-    let hash = (answer.to_string().bytes()).fold(0_u32, |hash, byte| {
+    let hash = answer.to_string().bytes().fold(0_u32, |hash, byte| {
         hash.wrapping_mul(16_777_619) ^ u32::from(byte)
     });
     format!("{hash:08x}")

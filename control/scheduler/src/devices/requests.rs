@@ -73,7 +73,9 @@ pub(super) fn of_claim<'a>(
     let Some(spec) = spec(claim) else {
         return Ok(Vec::new());
     };
-    (spec.requests.iter().flatten())
+    spec.requests
+        .iter()
+        .flatten()
         .map(|request| {
             Ok(Request {
                 claim: claim.key(),
@@ -119,7 +121,10 @@ fn alternatives<'a>(
             ..alternative!(request.name.clone(), exactly)
         }]);
     }
-    (request.first_available.iter().flatten())
+    request
+        .first_available
+        .iter()
+        .flatten()
         .map(|one| Ok(alternative!(format!("{}/{}", request.name, one.name), one)))
         .collect()
 }
@@ -141,7 +146,8 @@ impl<'a> Alternative<'a> {
             .spec
             .iter()
             .flat_map(|spec| spec.selectors.iter().flatten());
-        let expressions: Vec<&str> = (of_class.chain(selectors))
+        let expressions: Vec<&str> = of_class
+            .chain(selectors)
             .map(|selector| selector.cel.as_ref().map_or("", |cel| &cel.expression))
             .collect();
 
@@ -163,7 +169,9 @@ impl<'a> Alternative<'a> {
         let names = names.unwrap_or_default();
         let parent = self.name.split('/').next();
         names.is_empty()
-            || (names.iter()).any(|name| *name == self.name || Some(name.as_str()) == parent)
+            || names
+                .iter()
+                .any(|name| *name == self.name || Some(name.as_str()) == parent)
     }
 
     /// Whether all selectors match the device. The cost of the check comes off `steps`.
@@ -172,7 +180,11 @@ impl<'a> Alternative<'a> {
             return Ok(true);
         }
 
-        let mut verdicts = (offer.slice.verdicts.lock()).unwrap_or_else(PoisonError::into_inner);
+        let mut verdicts = offer
+            .slice
+            .verdicts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if verdicts.len() > limits::SELECTOR_VERDICTS_MAX {
             verdicts.clear();
         }
@@ -202,7 +214,10 @@ impl<'a> Alternative<'a> {
                 .map(Program::compile)
                 .collect()
         };
-        let programs = (self.programs.get_or_init(compile).as_ref())
+        let programs = self
+            .programs
+            .get_or_init(compile)
+            .as_ref()
             .map_err(|error| cel::Error::Failed(format!("CEL compile error: {error}")))?;
 
         let device = offer.for_selectors();

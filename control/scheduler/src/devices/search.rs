@@ -153,7 +153,10 @@ impl<'r, 'a> Search<'r, 'a> {
         let Some(Request { claim, .. }) = self.requests.get(request) else {
             return Ok(true);
         };
-        let so_far = (self.picks.iter().rev())
+        let so_far = self
+            .picks
+            .iter()
+            .rev()
             .take_while(|pick| self.requests[pick.choice.request].claim == *claim)
             .count();
 
@@ -326,7 +329,9 @@ impl<'r, 'a> Search<'r, 'a> {
         let claim = |choice: Choice| &self.requests[choice.request].claim;
         match (self.alternative(choice).is_admin, offer.is_shareable()) {
             (true, true) => false,
-            (true, false) => (self.picks_of(offer)).any(|pick| claim(pick.choice) == claim(choice)),
+            (true, false) => self
+                .picks_of(offer)
+                .any(|pick| claim(pick.choice) == claim(choice)),
             // A holder without a share got the whole device before its driver made it shareable.
             (false, true) => offer.holders.iter().any(|holder| holder.share_id.is_none()),
             (false, false) => !offer.holders.is_empty() || self.picks_of(offer).next().is_some(),
@@ -342,10 +347,14 @@ impl<'r, 'a> Search<'r, 'a> {
 
         let mut capacities = offer.device.capacity.iter().flatten().enumerate();
         Ok(capacities.all(|(position, (name, whole))| {
-            let held = (offer.holders.iter())
+            let held = offer
+                .holders
+                .iter()
                 .filter_map(|holder| holder.consumed_capacity.as_ref()?.get(name))
                 .map(capacity::parse);
-            let picked = (self.picks_of(offer).chain([pick]))
+            let picked = self
+                .picks_of(offer)
+                .chain([pick])
                 .filter_map(|pick| pick.consumption.get(position).copied());
             let used = held.chain(picked).map(|amount| amount.nanos);
             used.fold(0, i128::saturating_add) <= capacity::parse(&whole.value).nanos
@@ -374,10 +383,15 @@ impl<'r, 'a> Search<'r, 'a> {
             .unwrap_or_default();
         self.spend(rules.len() / 8 + device.taints.iter().flatten().count())?;
 
-        let by_rule = (rules.iter())
+        let by_rule = rules
+            .iter()
             .filter(|rule| rule_selects(rule, &spec.driver, &spec.pool.name, &device.name))
             .map(|rule| &rule.spec.taint);
-        Ok((device.taints.iter().flatten().chain(by_rule))
+        Ok(device
+            .taints
+            .iter()
+            .flatten()
+            .chain(by_rule)
             .filter(|taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute"))
             .all(|taint| tolerations.iter().any(|one| tolerates(one, taint))))
     }
@@ -398,7 +412,9 @@ impl<'r, 'a> Search<'r, 'a> {
             }
 
             let must_match = constraint.match_attribute.is_some();
-            let name = (constraint.match_attribute.as_deref())
+            let name = constraint
+                .match_attribute
+                .as_deref()
                 .or(constraint.distinct_attribute.as_deref())
                 .unwrap_or_default();
             let value = pick.offer.attribute(name);

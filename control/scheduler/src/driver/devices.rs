@@ -407,7 +407,11 @@ impl Driver {
     pub(super) fn device_progress(&self, pod: &Pod, node: &Node) -> Progress {
         let mut progress = Progress::Bound;
         for key in claim_keys(pod) {
-            let readiness = (self.view.devices.claims().get(&key))
+            let readiness = self
+                .view
+                .devices
+                .claims()
+                .get(&key)
                 .filter(|claim| is_reserved_for(claim, pod) && claims::is_available_on(claim, node))
                 .map(|claim| claims::readiness(claim, self.clock.now()));
 

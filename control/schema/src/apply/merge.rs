@@ -24,7 +24,7 @@ pub(super) fn merge(
             // A `null` merges like an empty object, so it does not remove the fields of other
             // managers.
             let typed_by = applied.filter(|value| !value.is_null()).or(live);
-            !typed_by.is_some_and(Value::is_object) || (fields(live).or(fields(applied))).is_none()
+            !typed_by.is_some_and(Value::is_object) || fields(live).or(fields(applied)).is_none()
         }
         Shape::Set(_) | Shape::ListMap { .. } => {
             items(live).is_empty() && items(applied).is_empty()

@@ -202,7 +202,10 @@ async fn two_leaders_give_no_device_away_twice() {
     rig.await_bound(20).await;
 
     let claims = rig.get(CLAIMS).await;
-    let devices: Vec<&str> = (claims["items"].as_array().unwrap().iter())
+    let devices: Vec<&str> = claims["items"]
+        .as_array()
+        .unwrap()
+        .iter()
         .filter_map(|claim| {
             claim
                 .pointer("/status/allocation/devices/results/0/device")?

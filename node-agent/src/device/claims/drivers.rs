@@ -62,7 +62,10 @@ pub(crate) struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.follower.iter().for_each(AbortHandle::abort);
-        (self.drivers.instances.lock()).retain(|other| !Arc::ptr_eq(other, &self.instance));
+        self.drivers
+            .instances
+            .lock()
+            .retain(|other| !Arc::ptr_eq(other, &self.instance));
         self.drivers.postpone_wipe(&self.instance.driver);
         self.drivers.changed.send_replace(());
     }
@@ -98,7 +101,9 @@ impl Drivers {
         tracing::info!(driver, service, "registered a DRA driver");
 
         let follower = HEALTH_SERVICES.into_iter().find(is_offered).map(|service| {
-            let following = (self.clone()).follow_health(instance.clone(), format!("/{service}"));
+            let following = self
+                .clone()
+                .follow_health(instance.clone(), format!("/{service}"));
             tokio::spawn(following).abort_handle()
         });
         Some(Registration {
@@ -145,7 +150,9 @@ impl Drivers {
         let mut response = Err(PrepareError::NoDriver(driver.to_owned()));
         for instance in self.instances_of(driver) {
             let result = instance.call(method, claim).await;
-            let is_away = (result.as_ref()).is_err_and(|error| error.code == Code::Unavailable);
+            let is_away = result
+                .as_ref()
+                .is_err_and(|error| error.code == Code::Unavailable);
             response = result.map_err(PrepareError::from);
             if !is_away {
                 break;
@@ -153,7 +160,9 @@ impl Drivers {
         }
 
         let failed = |why: String| PrepareError::Failed(method, claim.name.clone(), why);
-        let result = (response?.claims.remove(&claim.uid))
+        let result = response?
+            .claims
+            .remove(&claim.uid)
             .ok_or_else(|| failed("the driver has skipped it".to_owned()))?;
         T::decode(result.as_slice()).map_err(|error| failed(error.to_string()))
     }
@@ -165,7 +174,9 @@ impl Drivers {
     }
 
     pub(super) fn report(&self, driver: &str, device: &Device) -> Option<Report> {
-        (self.instances_of(driver).iter()).find_map(|instance| instance.reports.lock().get(device))
+        self.instances_of(driver)
+            .iter()
+            .find_map(|instance| instance.reports.lock().get(device))
     }
 
     async fn follow_health(self: Arc<Self>, instance: Arc<Instance>, service: String) {
@@ -214,7 +225,11 @@ impl Drivers {
             }
 
             let now = Instant::now();
-            let due: Vec<_> = (self.wipes.lock().extract_if(.., |_, at| *at <= now)).collect();
+            let due: Vec<_> = self
+                .wipes
+                .lock()
+                .extract_if(.., |_, at| *at <= now)
+                .collect();
             for (driver, at) in due {
                 if let Err(error) = wipe(client, node_name, driver.as_deref()).await {
                     warn_unless_outage!(%error, "cannot delete ResourceSlices, retrying");

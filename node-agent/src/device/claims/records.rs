@@ -60,11 +60,17 @@ impl Record {
             return Err(PrepareError::NotOwned(name));
         }
 
-        let allocation = (claim.status.as_ref()).and_then(|status| status.allocation.as_ref());
+        let allocation = claim
+            .status
+            .as_ref()
+            .and_then(|status| status.allocation.as_ref());
         let Some(allocation) = allocation.filter(|_| is_reserved_for(claim, pod)) else {
             return Err(PrepareError::NotReserved(name));
         };
-        let results = (allocation.devices.iter()).flat_map(|all| all.results.iter().flatten());
+        let results = allocation
+            .devices
+            .iter()
+            .flat_map(|all| all.results.iter().flatten());
 
         Ok(Self {
             claim: Claim {
@@ -149,7 +155,9 @@ impl Records {
     }
 
     pub(super) fn of_pod(&self, pod_uid: &str) -> impl Iterator<Item = &Record> {
-        (self.claims.values()).filter(move |record| record.pods.contains(pod_uid))
+        self.claims
+            .values()
+            .filter(move |record| record.pods.contains(pod_uid))
     }
 
     pub(super) fn pods(&self) -> BTreeSet<String> {
@@ -162,7 +170,10 @@ impl Records {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let find = |name: &str| self.of_pod(uid).find(|record| record.claim.name == name);
 
-        let uses = (container.resources.iter()).flat_map(|all| all.claims.iter().flatten());
+        let uses = container
+            .resources
+            .iter()
+            .flat_map(|all| all.claims.iter().flatten());
         let listed = uses.filter_map(|used| {
             let entry = entries(pod).find(|entry| entry.name == used.name)?;
             let (ClaimName::Shared(name) | ClaimName::Generated(name)) = claim_name(pod, entry)
@@ -180,7 +191,9 @@ impl Records {
             && let Some(extended) = &status.extended_resource_claim_status
             && let Some(record) = find(&extended.resource_claim_name)
         {
-            let own = (extended.request_mappings.iter())
+            let own = extended
+                .request_mappings
+                .iter()
                 .filter(|mapping| mapping.container_name == container.name);
             granted.extend(own.map(|mapping| record.grant(&mapping.request_name, None)));
         }

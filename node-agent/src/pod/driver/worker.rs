@@ -499,7 +499,11 @@ impl Worker {
     fn create_sandbox(&self) -> BoxFuture<'static, Done> {
         let context = self.context.clone();
         let pod = self.machine.pod.clone();
-        let has_run = (self.machine.containers.iter()).any(|record| record.attempt.is_some());
+        let has_run = self
+            .machine
+            .containers
+            .iter()
+            .any(|record| record.attempt.is_some());
 
         Box::pin(async move {
             let preparing = context.devices.claims.prepare(&*context.api, &pod, has_run);

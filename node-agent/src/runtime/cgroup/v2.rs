@@ -79,7 +79,9 @@ impl V2 {
     fn enable_controllers(&self, directory: &Path, warnings: &mut Vec<String>) {
         let file = directory.join("cgroup.subtree_control");
         let enabled = std::fs::read_to_string(&file).unwrap_or_default();
-        let missing: Vec<String> = (self.available.iter())
+        let missing: Vec<String> = self
+            .available
+            .iter()
             .filter(|name| !enabled.split_whitespace().any(|enabled| enabled == **name))
             .map(|name| format!("+{name}"))
             .collect();

@@ -107,12 +107,17 @@ pub(super) fn prepare(
             .iter()
             .filter_map(|path| Target::parse(path))
             .collect(),
-        shm: (pod_mounts.within(|| clone_tree(PodMounts::SHM)).flatten())
+        shm: pod_mounts
+            .within(|| clone_tree(PodMounts::SHM))
+            .flatten()
             .and_then(|shm| mapped(shm, users))
             .map_err(cannot_mount("/dev/shm"))?,
         pts: terminals(users).map_err(cannot_mount("/dev/pts"))?,
         devices: Devices::prepare(plan, users, is_nodev).map_err(cannot_mount("/dev"))?,
-        device_targets: (plan.devices.iter().enumerate())
+        device_targets: plan
+            .devices
+            .iter()
+            .enumerate()
             .map(|(index, device)| Ok((node_name(index), target(&device.path)?)))
             .collect::<Result<_, StartError>>()?,
         is_unified,

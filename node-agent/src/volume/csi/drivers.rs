@@ -187,10 +187,12 @@ impl Csi {
 
     /// Takes the CSI drivers among these plugins. Returns whether they have changed.
     fn set_drivers(&self, plugins: &BTreeMap<Registrar, Result<Plugin, String>>) -> bool {
-        let new = (plugins.iter()).filter_map(|(registrar, plugin)| match plugin {
-            Ok(Plugin::Csi(driver)) => Some((registrar.clone(), driver.clone())),
-            Ok(Plugin::Device | Plugin::Dra { .. }) | Err(_) => None,
-        });
+        let new = plugins
+            .iter()
+            .filter_map(|(registrar, plugin)| match plugin {
+                Ok(Plugin::Csi(driver)) => Some((registrar.clone(), driver.clone())),
+                Ok(Plugin::Device | Plugin::Dra { .. }) | Err(_) => None,
+            });
 
         let mut drivers = self.drivers.lock();
         let old = std::mem::replace(&mut *drivers, new.collect());
@@ -337,7 +339,11 @@ async fn accept(
             devices.add_plugin(&info.name, endpoint, versions).await?;
             Ok(Plugin::Device)
         }
-        "DRAPlugin" => match (devices.claims.drivers).register(&info.name, endpoint, versions) {
+        "DRAPlugin" => match devices
+            .claims
+            .drivers
+            .register(&info.name, endpoint, versions)
+        {
             Some(_registration) => Ok(Plugin::Dra { _registration }),
             None => Err(CsiError::UnsupportedPlugin(info.kind, versions.clone())),
         },

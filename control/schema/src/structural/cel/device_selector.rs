@@ -101,7 +101,10 @@ impl<'v> Device<'v> {
             };
             attributes.push((*name, value));
         }
-        let capacity = (self.capacity.iter()).map(|(name, nanos)| (*name, Value::Quantity(*nanos)));
+        let capacity = self
+            .capacity
+            .iter()
+            .map(|(name, nanos)| (*name, Value::Quantity(*nanos)));
 
         let fields = [
             ("driver", Value::String(Text::Borrowed(self.driver))),
@@ -127,7 +130,8 @@ impl<'v> Device<'v> {
                 .push((name.to_owned(), value));
         }
 
-        let domains = (domains.into_iter())
+        let domains = domains
+            .into_iter()
             .map(|(domain, entries)| (Key::String(domain.into()), Value::map(entries)));
         Value::Map(Map::Domains(Rc::new(domains.collect())))
     }
