@@ -254,9 +254,12 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::ManPages(arguments) => man_pages::run(&arguments),
     };
 
-    exit_code(result.and_then(|()| match signals::is_restarting() {
-        true => Err(signals::execute_again()),
-        false => Ok(ExitCode::SUCCESS),
+    exit_code(result.and_then(|()| {
+        if signals::is_restarting() {
+            Err(signals::execute_again())
+        } else {
+            Ok(ExitCode::SUCCESS)
+        }
     }))
 }
 

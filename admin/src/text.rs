@@ -23,9 +23,10 @@ pub fn size(bytes: u64) -> String {
     }
 
     let value = (value * 10.0 + 0.5).floor() / 10.0;
-    match value < 10.0 {
-        true => format!("{value:.1} {}", UNITS[unit]),
-        false => format!("{value:.0} {}", UNITS[unit]),
+    if value < 10.0 {
+        format!("{value:.1} {}", UNITS[unit])
+    } else {
+        format!("{value:.0} {}", UNITS[unit])
     }
 }
 

@@ -67,9 +67,10 @@ fn accessor(line: &str) -> String {
         "string" | "bool" | "int32" | "int64" => flags.contains(&"pointer"),
         _ => false,
     };
-    let result = match is_optional {
-        true => format!("Option<{}>", rust_type(type_)),
-        false => rust_type(type_),
+    let result = if is_optional {
+        format!("Option<{}>", rust_type(type_))
+    } else {
+        rust_type(type_)
     };
     format!("    {} {name:?}: {result},\n", snake_case(name))
 }

@@ -258,9 +258,10 @@ fn planned(answer: &Answer, result: &Value) -> Planned {
 
 fn problem(answer: &Answer, why: &str) -> String {
     let versions = [&answer.given, answer.live.as_ref().unwrap_or(&Value::Null)];
-    let why = match answer.is_of_secret() {
-        true => &secrets::redacted(why, &versions),
-        false => why,
+    let why = if answer.is_of_secret() {
+        &secrets::redacted(why, &versions)
+    } else {
+        why
     };
     format!("{} would be refused: {why}", title_of(&answer.given))
 }

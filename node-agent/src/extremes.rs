@@ -100,10 +100,12 @@ fn address(index: usize) -> IpAddr {
 #[test]
 fn a_policy_becomes_no_more_rules_than_it_has_entries() {
     for_each_seed(|dice| {
-        let mut peers = dice.list(|dice, n| match dice.pick(&[true, false]) {
-            true => json!({"ipBlock": {"cidr": format!("{}/32", address(n))}}),
-            false => {
-                json!({"podSelector": {"matchExpressions": [{"key": format!("k{n}"), "operator": "DoesNotExist"}]}})
+        let mut peers = dice.list(|dice, n| {
+            if dice.pick(&[true, false]) {
+                json!({"ipBlock": {"cidr": format!("{}/32", address(n))}})
+            } else {
+                let absent = json!({"key": format!("k{n}"), "operator": "DoesNotExist"});
+                json!({"podSelector": {"matchExpressions": [absent]}})
             }
         });
         let except = dice.list(|_, n| format!("{}/32", address(n)).into());

@@ -44,10 +44,12 @@ pub fn follow_signals(shutdown: &CancellationToken) -> Result<()> {
         loop {
             let next = tokio::select! {
                 _ = start_installed.recv() => program.installed.clone(),
-                _ = start_staged.recv() => match program.owns_staging_dir() {
-                    true => program.staged(),
-                    false => continue,
-                },
+                _ = start_staged.recv() => {
+                    if !program.owns_staging_dir() {
+                        continue;
+                    }
+                    program.staged()
+                }
             };
             tracing::info!("upgrade: restarting with {}", next.display());
             signals::restart_with(next, &shutdown);

@@ -55,9 +55,10 @@ pub fn peer_urls(given: &[String]) -> Result<Vec<String>, StoreError> {
 
     let mut urls: Vec<String> = given.iter().map(|url| url.trim().to_owned()).collect();
     urls.sort();
-    match !urls.is_empty() && urls.iter().all(|url| is_valid(url)) {
-        true => Ok(urls),
-        false => Err(StoreError::MemberUrlsInvalid),
+    if !urls.is_empty() && urls.iter().all(|url| is_valid(url)) {
+        Ok(urls)
+    } else {
+        Err(StoreError::MemberUrlsInvalid)
     }
 }
 

@@ -229,9 +229,10 @@ impl Edge {
 
     /// A learner serves only its status, snapshots and serializable ranges.
     fn refuse_learner(&self) -> Result<(), StoreError> {
-        match self.member.is_learner() {
-            true => Err(StoreError::NotSupportedForLearner),
-            false => Ok(()),
+        if self.member.is_learner() {
+            Err(StoreError::NotSupportedForLearner)
+        } else {
+            Ok(())
         }
     }
 
@@ -243,9 +244,10 @@ impl Edge {
 
     /// A member whose data differs from the majority's must not serve it.
     fn refuse_quarantined(&self) -> Result<(), StoreError> {
-        match self.member.is_quarantined() {
-            true => Err(StoreError::Corrupt),
-            false => Ok(()),
+        if self.member.is_quarantined() {
+            Err(StoreError::Corrupt)
+        } else {
+            Ok(())
         }
     }
 

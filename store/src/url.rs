@@ -159,9 +159,12 @@ impl Url {
 
     /// Whether both name the same endpoint, as far as that is known without resolving names.
     pub fn is_same_endpoint(&self, other: &Self) -> bool {
-        let canonical = |url: &Self| match url.scheme.is_unix() {
-            true => url.rest.clone(),
-            false => url.rest.replacen("localhost:", "127.0.0.1:", 1),
+        let canonical = |url: &Self| {
+            if url.scheme.is_unix() {
+                url.rest.clone()
+            } else {
+                url.rest.replacen("localhost:", "127.0.0.1:", 1)
+            }
         };
         self.scheme == other.scheme && canonical(self) == canonical(other)
     }

@@ -254,9 +254,10 @@ impl WalReader {
             let slice = tail.slice(start, end, bytes_max);
             // Cloned under the same lock, so a segment that is retired meanwhile stays readable
             // through its handle.
-            let files = match slice.stored.is_empty() {
-                true => BTreeMap::new(),
-                false => self.shared.segments.lock().clone(),
+            let files = if slice.stored.is_empty() {
+                BTreeMap::new()
+            } else {
+                self.shared.segments.lock().clone()
             };
             (slice, files)
         };

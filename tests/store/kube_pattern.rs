@@ -339,9 +339,10 @@ async fn a_watch_cache_is_consistent_at_every_bookmark() {
             writes.push(tokio::spawn(async move {
                 let current = client.range(get(&key)).await.unwrap().into_inner().kvs;
                 let revision = current.first().map_or(0, |kv| kv.mod_revision);
-                let change = match revision > 0 && (n + round) % 3 == 0 {
-                    true => delete(&key),
-                    false => put(&key, format!("{round}"), 0),
+                let change = if revision > 0 && (n + round) % 3 == 0 {
+                    delete(&key)
+                } else {
+                    put(&key, format!("{round}"), 0)
                 };
                 assert!(
                     client

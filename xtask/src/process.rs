@@ -52,9 +52,10 @@ pub fn output(command: &mut Command) -> Result<String, Failure> {
         .stderr(Stdio::inherit())
         .output()
         .map_err(|error| Failure::new(format!("cannot run {line}: {error}")))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(Failure::new(format!("{line}: {}", output.status))),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(Failure::new(format!("{line}: {}", output.status)))
     }
 }
 

@@ -44,9 +44,10 @@ impl Program {
 pub fn build() -> Result<Vec<Program>, Failure> {
     let targets = ["--no-run", "--lib", "--bins", "--test=*"];
     let programs = built(cargo_for_debug_build("test").args(TESTED).args(targets))?;
-    match programs.iter().any(|program| program.is_test) {
-        true => Ok(programs),
-        false => Err(Failure::new("cargo named no test programs")),
+    if programs.iter().any(|program| program.is_test) {
+        Ok(programs)
+    } else {
+        Err(Failure::new("cargo named no test programs"))
     }
 }
 

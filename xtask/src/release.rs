@@ -169,9 +169,10 @@ mod tests {
             .filter_map(|line| line.strip_prefix("## "))
             .collect();
 
-        let mut expected = match VERSION.ends_with("-dev") {
-            true => vec!["Unreleased"],
-            false => vec![VERSION],
+        let mut expected = if VERSION.ends_with("-dev") {
+            vec!["Unreleased"]
+        } else {
+            vec![VERSION]
         };
         expected.extend(RELEASES.iter().map(|release| release.number));
         assert_eq!(headings, expected);

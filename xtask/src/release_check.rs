@@ -108,9 +108,10 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
 
     let is_good =
         |outcome: &Outcome| matches!(outcome.verdict, Verdict::Passed | Verdict::Unchanged);
-    match outcomes.iter().all(is_good) {
-        true => Ok(()),
-        false => Err(Failure::new("suites failed")),
+    if outcomes.iter().all(is_good) {
+        Ok(())
+    } else {
+        Err(Failure::new("suites failed"))
     }
 }
 

@@ -136,9 +136,10 @@ impl<'a> Labelled<'a> {
 
 /// A pod is its own template.
 fn template(object: &Value) -> core_v1::PodTemplateSpec<'_> {
-    match object["kind"] == "Pod" {
-        true => core_v1::PodTemplateSpec::of(object),
-        false => apps_v1::Deployment::of(object).spec().template(),
+    if object["kind"] == "Pod" {
+        core_v1::PodTemplateSpec::of(object)
+    } else {
+        apps_v1::Deployment::of(object).spec().template()
     }
 }
 
@@ -186,9 +187,12 @@ fn of_service(snapshot: &Snapshot, json: &Value, selected: &[&Value]) -> Option<
 
     let offered: Vec<_> = declared
         .iter()
-        .map(|(number, name)| match name.is_empty() {
-            true => number.to_string(),
-            false => format!("{number} ({name})"),
+        .map(|(number, name)| {
+            if name.is_empty() {
+                number.to_string()
+            } else {
+                format!("{number} ({name})")
+            }
         })
         .collect();
     let offered = if offered.is_empty() {

@@ -86,12 +86,13 @@ fn of_pod(snapshot: &Snapshot, pod: &Value) -> Option<Finding> {
             .get(1)
             .is_some_and(|owner| owner["kind"] != "Job");
     // Its workload has made another, so the failure concerns only this pod.
-    let mut finding = match is_replaced {
-        true => Finding {
+    let mut finding = if is_replaced {
+        Finding {
             is_quiet: true,
             ..trouble.at(name_of(pod))
-        },
-        false => placed(snapshot, pod, trouble),
+        }
+    } else {
+        placed(snapshot, pod, trouble)
     };
     finding.pods.push(typed::metadata(pod).name().to_owned());
     finding.since = time(pods::since(pod));

@@ -156,11 +156,12 @@ fn take(terminal: &mut Terminal, input: Input) -> (u8, String) {
     let typed = terminal.take(input);
 
     let (rows, columns) = terminal.size();
-    match is_resize {
-        true => (
+    if is_resize {
+        (
             RESIZE,
             json!({"Width": columns, "Height": rows}).to_string(),
-        ),
-        false => (STDIN, typed),
+        )
+    } else {
+        (STDIN, typed)
     }
 }

@@ -145,9 +145,10 @@ where
         let response = ready!(this.call.poll(context)).map_err(Into::into)?;
         let response = response.map(|body| body.map_err(Into::into).boxed_unsync());
 
-        Poll::Ready(Ok(match this.omits_content {
-            true => without_content(response),
-            false => response,
+        Poll::Ready(Ok(if *this.omits_content {
+            without_content(response)
+        } else {
+            response
         }))
     }
 }

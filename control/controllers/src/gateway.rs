@@ -112,12 +112,13 @@ type Problem = (&'static str, String);
 type Verdict = Result<(), Problem>;
 
 fn class_verdict(class: &Custom) -> Verdict {
-    match class.spec["parametersRef"].is_null() {
-        true => Ok(()),
-        false => Err((
+    if class.spec["parametersRef"].is_null() {
+        Ok(())
+    } else {
+        Err((
             "InvalidParameters",
             "this controller has no parameters".to_owned(),
-        )),
+        ))
     }
 }
 
@@ -179,14 +180,15 @@ fn permit(
             && items(&grant.spec, "/to").iter().any(is_to)
     };
 
-    match to.namespace == from.namespace()
+    if to.namespace == from.namespace()
         || all(cluster, GRANT).any(|grant| grant.namespace() == to.namespace && permits(grant))
     {
-        true => Ok(()),
-        false => Err((
+        Ok(())
+    } else {
+        Err((
             "RefNotPermitted",
             format!("no ReferenceGrant permits the use of {to_kind} {to}"),
-        )),
+        ))
     }
 }
 

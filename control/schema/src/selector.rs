@@ -99,12 +99,13 @@ pub fn syntax(selector: &Value) -> String {
 
 /// Bounded, because a list evaluates every term for every object.
 fn within_limit(terms: Vec<&str>) -> Result<Vec<&str>, ApiError> {
-    match terms.len() > SELECTOR_TERMS_MAX {
-        true => Err(ApiError::bad_request(format!(
+    if terms.len() > SELECTOR_TERMS_MAX {
+        Err(ApiError::bad_request(format!(
             "a selector has at most {} terms",
             SELECTOR_TERMS_MAX
-        ))),
-        false => Ok(terms),
+        )))
+    } else {
+        Ok(terms)
     }
 }
 

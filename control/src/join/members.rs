@@ -46,12 +46,13 @@ pub(crate) fn step(members: &[Member], name: &str, peer_urls: &[String]) -> Resu
         |member: &&Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
     if let Some(member) = members.iter().find(has_same_url) {
         // A member has no name until it has started, so this is a retry of the join.
-        return match member.name.is_empty() {
-            true => Ok(Step::AlreadyAdded),
-            false => Err(Refusal::Lost {
+        return if member.name.is_empty() {
+            Ok(Step::AlreadyAdded)
+        } else {
+            Err(Refusal::Lost {
                 name: member.name.clone(),
                 urls: member.peer_urls.join(","),
-            }),
+            })
         };
     }
 

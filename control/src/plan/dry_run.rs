@@ -222,11 +222,12 @@ impl<'a> DryRun<'a> {
             return Ok(Err(Refusal::Final(why.clone())));
         }
         let Some(resource) = &located.resource else {
-            return Ok(Err(match is_redefined {
-                true => undefined(given.clone()),
-                false => Refusal::Final(format!(
+            return Ok(Err(if is_redefined {
+                undefined(given.clone())
+            } else {
+                Refusal::Final(format!(
                     "the cluster does not serve this kind in {api_version}"
-                )),
+                ))
             }));
         };
 

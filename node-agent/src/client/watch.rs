@@ -283,9 +283,10 @@ mod tests {
         let answer = |query: &str| {
             let mut last = malformed("6");
             last["metadata"]["name"] = "a".into();
-            match query.contains("resourceVersion=") {
-                false => list(&[pod("a", "4")]),
-                true => json!({"type": "DELETED", "object": last}),
+            if query.contains("resourceVersion=") {
+                json!({"type": "DELETED", "object": last})
+            } else {
+                list(&[pod("a", "4")])
             }
         };
 

@@ -474,14 +474,15 @@ impl Shim {
         }
 
         // Signalling or stopping an exited container succeeds.
-        match self
+        if self
             .state
             .containers
             .iter()
             .any(|container| container.key.name == name)
         {
-            true => Answer::Done,
-            false => Answer::NoContainer,
+            Answer::Done
+        } else {
+            Answer::NoContainer
         }
     }
 

@@ -115,13 +115,14 @@ pub(crate) fn skip(reason: &str) {
 /// Roots of all cgroup hierarchies. With cgroup v2 there is only one.
 pub(crate) fn hierarchies() -> Vec<PathBuf> {
     let root = PathBuf::from("/sys/fs/cgroup");
-    match is_unified() {
-        true => vec![root],
-        false => std::fs::read_dir(root)
+    if is_unified() {
+        vec![root]
+    } else {
+        std::fs::read_dir(root)
             .unwrap()
             .flatten()
             .map(|entry| entry.path())
-            .collect(),
+            .collect()
     }
 }
 

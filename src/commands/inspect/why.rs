@@ -96,9 +96,10 @@ fn show(diagnosis: &Diagnosis, findings: Vec<&Finding>, place: &str) {
         .iter()
         .map(|finding| finding.text(Timestamp::now()))
         .collect();
-    match texts.is_empty() {
-        true => print(format!("Found nothing wrong {}.\n", escaped(place))),
-        false => print(texts.join("\n")),
+    if texts.is_empty() {
+        print(format!("Found nothing wrong {}.\n", escaped(place)))
+    } else {
+        print(texts.join("\n"))
     }
     if !diagnosis.unread.is_empty() {
         eprintln!(

@@ -76,9 +76,10 @@ fn undo_user(
     since: Timestamp,
 ) -> Result<()> {
     let (client, namespace) = runtime.block_on(arguments.access.connect_to(cluster))?;
-    let (namespace, place) = match arguments.all_namespaces {
-        true => (String::new(), "the cluster".to_owned()),
-        false => (namespace.clone(), format!("the namespace {namespace}")),
+    let (namespace, place) = if arguments.all_namespaces {
+        (String::new(), "the cluster".to_owned())
+    } else {
+        (namespace.clone(), format!("the namespace {namespace}"))
     };
     let mistake = Mistake::User {
         name: user.to_owned(),

@@ -74,9 +74,10 @@ impl Arguments {
         let resumed = plan.machines_with(&Course::Resume);
         let waiting = plan.machines_with(&Course::Upgrade);
         let has_work = !resumed.is_empty() || !waiting.is_empty();
-        match has_work && !self.dry_run {
-            true => self.confirm.ask(&plan.to_string())?,
-            false => print(&plan),
+        if has_work && !self.dry_run {
+            self.confirm.ask(&plan.to_string())?
+        } else {
+            print(&plan)
         }
 
         if self.dry_run {

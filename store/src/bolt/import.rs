@@ -160,13 +160,14 @@ impl<S: Source + ?Sized> Import<'_, S> {
             import.record(stamp, kind, value)
         })?;
 
-        match found {
-            true => Ok(()),
-            false => Err(BoltError::Schema {
+        if found {
+            Ok(())
+        } else {
+            Err(BoltError::Schema {
                 bucket: schema::KEY,
                 what: "missing".to_owned(),
             }
-            .into()),
+            .into())
         }
     }
 

@@ -317,9 +317,10 @@ impl Page {
                 format!("element {index} points outside of the page"),
             )
         };
-        match end <= self.bytes.len() as u64 {
-            true => Ok(start as usize..end as usize),
-            false => Err(outside()),
+        if end <= self.bytes.len() as u64 {
+            Ok(start as usize..end as usize)
+        } else {
+            Err(outside())
         }
     }
 
@@ -351,9 +352,10 @@ impl Page {
     fn branch_element(&self, index: usize) -> Result<u64, BoltError> {
         let [_, _, low, high] = self.element(index);
         let child = u64::from(high) << 32 | u64::from(low);
-        match child == self.id {
-            true => Err(damaged(self.id, "a branch that points to itself")),
-            false => Ok(child),
+        if child == self.id {
+            Err(damaged(self.id, "a branch that points to itself"))
+        } else {
+            Ok(child)
         }
     }
 }

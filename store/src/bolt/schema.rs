@@ -77,9 +77,10 @@ pub fn parse_revision(bucket: &'static str, key: &[u8]) -> Result<(Stamp, Kind),
     let number = |at: usize| i64::from_be_bytes(key[at..at + 8].try_into().expect("eight bytes"));
     let main = number(0);
     let sub = u32::try_from(number(9)).map_err(|_| wrong())?;
-    match key[8] == b'_' && main >= 0 {
-        true => Ok((Stamp { main, sub }, kind)),
-        false => Err(wrong()),
+    if key[8] == b'_' && main >= 0 {
+        Ok((Stamp { main, sub }, kind))
+    } else {
+        Err(wrong())
     }
 }
 

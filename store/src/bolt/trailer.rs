@@ -53,12 +53,13 @@ pub fn verify<S: Source + ?Sized>(source: &S) -> Result<[u8; TRAILER], TrailerEr
         .read_at(&mut expected, size - TRAILER as u64)
         .map_err(BoltError::from)?;
     let found = sum(source)?;
-    match expected == found {
-        true => Ok(found),
-        false => Err(TrailerError::Mismatch {
+    if expected == found {
+        Ok(found)
+    } else {
+        Err(TrailerError::Mismatch {
             expected: List(expected),
             found: List(found),
-        }),
+        })
     }
 }
 

@@ -107,9 +107,10 @@ pub fn next(
         voters.iter().copied().partition(|id| table.is_removed(*id));
     // If no voter would stay, a new one has to be promoted first.
     if !leaving.is_empty() && !staying.is_empty() {
-        return Some(match leaving.contains(&me) {
-            true => Step::TransferLeadership(staying),
-            false => Step::DemoteVoters(leaving),
+        return Some(if leaving.contains(&me) {
+            Step::TransferLeadership(staying)
+        } else {
+            Step::DemoteVoters(leaving)
         });
     }
 

@@ -52,9 +52,10 @@ pub fn check(
         ConfChange::Add | ConfChange::AddLearner | ConfChange::Remove(_) => Ok(()),
         ConfChange::Promote(id) => {
             in_sync(table, id, health)?;
-            match strict && !has_quorum(count(table, None, 1)) {
-                true => Err(StoreError::NotEnoughStartedMembers),
-                false => Ok(()),
+            if strict && !has_quorum(count(table, None, 1)) {
+                Err(StoreError::NotEnoughStartedMembers)
+            } else {
+                Ok(())
             }
         }
     }
@@ -94,9 +95,10 @@ fn ready_to_add(table: &MemberTable) -> Result<(), StoreError> {
         voters: before.voters + 1,
         ..before
     };
-    match alone || has_quorum(after) {
-        true => Ok(()),
-        false => Err(StoreError::NotEnoughStartedMembers),
+    if alone || has_quorum(after) {
+        Ok(())
+    } else {
+        Err(StoreError::NotEnoughStartedMembers)
     }
 }
 
@@ -109,9 +111,10 @@ fn quorum_is_stable(table: &MemberTable, health: &impl Health) -> Result<(), Sto
         voters: voters + 1,
         started: stable_voters(table, health),
     };
-    match voters == 1 || has_quorum(after) {
-        true => Ok(()),
-        false => Err(StoreError::UnhealthyCluster),
+    if voters == 1 || has_quorum(after) {
+        Ok(())
+    } else {
+        Err(StoreError::UnhealthyCluster)
     }
 }
 
@@ -137,9 +140,10 @@ fn remove(table: &MemberTable, id: MemberId, health: &impl Health) -> Result<(),
 
     let voters = table.voters().count();
     // Without the removed one, the stable voters must be a quorum of those that remain.
-    match stable_voters(table, health) > (voters - 1) / 2 + 1 {
-        true => Ok(()),
-        false => Err(StoreError::UnhealthyCluster),
+    if stable_voters(table, health) > (voters - 1) / 2 + 1 {
+        Ok(())
+    } else {
+        Err(StoreError::UnhealthyCluster)
     }
 }
 
@@ -149,10 +153,13 @@ fn in_sync(table: &MemberTable, id: MemberId, health: &impl Health) -> Result<()
     match table.get(id) {
         None => Err(StoreError::MemberNotFound),
         Some(member) if !member.is_learner => Err(StoreError::MemberNotLearner),
-        Some(_) => match health.matched(id).unwrap_or(0) * 10 < health.last_index() * 9 {
-            true => Err(StoreError::LearnerNotReady),
-            false => Ok(()),
-        },
+        Some(_) => {
+            if health.matched(id).unwrap_or(0) * 10 < health.last_index() * 9 {
+                Err(StoreError::LearnerNotReady)
+            } else {
+                Ok(())
+            }
+        }
     }
 }
 

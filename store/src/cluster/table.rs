@@ -149,9 +149,10 @@ impl MemberTable {
         let taken = self.iter().any(|(other, member)| {
             other != id && member.peer_ur_ls.iter().any(|url| peer_urls.contains(url))
         });
-        match taken {
-            true => Err(StoreError::PeerUrlExists),
-            false => Ok(()),
+        if taken {
+            Err(StoreError::PeerUrlExists)
+        } else {
+            Ok(())
         }
     }
 }

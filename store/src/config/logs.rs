@@ -78,9 +78,10 @@ impl LogSettings {
     /// In etcd's words.
     pub fn from_values(values: &Values) -> Result<Self, ConfigError> {
         let outputs = outputs(values)?;
-        let rotation = match values.bool("enable-log-rotation") {
-            true => Some(rotation(values, &outputs)?),
-            false => None,
+        let rotation = if values.bool("enable-log-rotation") {
+            Some(rotation(values, &outputs)?)
+        } else {
+            None
         };
 
         let level_name = values.text("log-level");

@@ -137,9 +137,10 @@ fn maintenance(settings: &StoreSettings) -> MaintenanceOptions {
             .contains("corrupt-check-time")
             .then_some(settings.checks.corrupt_check_time),
         // On unless disabled by name, whereas etcd's is off by default.
-        compact_hash_check_time: match settings.gates.is_disabled_by_name("CompactHashCheck") {
-            true => Duration::ZERO,
-            false => settings.checks.compact_hash_check_time,
+        compact_hash_check_time: if settings.gates.is_disabled_by_name("CompactHashCheck") {
+            Duration::ZERO
+        } else {
+            settings.checks.compact_hash_check_time
         },
         initial_corrupt_check: settings.gates.is_enabled("InitialCorruptCheck"),
         compaction_pace: settings.compaction.pace,
@@ -194,9 +195,10 @@ fn edge(settings: &StoreSettings) -> EdgeConfig {
 }
 
 fn serve(settings: &StoreSettings) -> ServeOptions {
-    let interval = match settings.given.contains("grpc-keepalive-interval") {
-        true => settings.keep_alive.interval,
-        false => limits::KEEP_ALIVE_INTERVAL,
+    let interval = if settings.given.contains("grpc-keepalive-interval") {
+        settings.keep_alive.interval
+    } else {
+        limits::KEEP_ALIVE_INTERVAL
     };
     let timeout = settings.keep_alive.timeout;
     ServeOptions {

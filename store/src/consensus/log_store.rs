@@ -239,15 +239,14 @@ impl RaftLogStorage<Types> for LogStore {
         self.wal
             .append_quietly(entries, Box::new(move || callback.io_completed(Ok(()))));
 
-        match self.leads {
-            true => {
-                let wal = self.wal.clone();
-                spawn(async move {
-                    yield_times(YIELDS_BEFORE_WRITE).await;
-                    wal.wake();
-                });
-            }
-            false => self.wal.wake(),
+        if self.leads {
+            let wal = self.wal.clone();
+            spawn(async move {
+                yield_times(YIELDS_BEFORE_WRITE).await;
+                wal.wake();
+            });
+        } else {
+            self.wal.wake()
         }
         Ok(())
     }

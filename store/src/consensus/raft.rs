@@ -611,9 +611,10 @@ impl Raft {
         let response = tokio::select! {
             biased;
             response = &mut appended => response,
-            is_followed = is_followed => match is_followed {
-                true => Ok(AppendEntriesResponse::Success),
-                false => appended.await,
+            is_followed = is_followed => if is_followed {
+                Ok(AppendEntriesResponse::Success)
+            } else {
+                appended.await
             },
         };
 

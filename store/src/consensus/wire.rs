@@ -323,9 +323,10 @@ fn error_number(error: &StoreError) -> u8 {
 }
 
 fn need(bytes: &Bytes, length: usize) -> Result<(), WireError> {
-    match bytes.len() >= length {
-        true => Ok(()),
-        false => Err(WireError("truncated")),
+    if bytes.len() >= length {
+        Ok(())
+    } else {
+        Err(WireError("truncated"))
     }
 }
 

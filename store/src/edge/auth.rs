@@ -196,10 +196,11 @@ impl Auth for Edge {
         let caller = self.administrator(&sender).await?;
 
         let password = std::mem::take(&mut request.password);
-        request.hashed_password = match password.is_empty() {
-            false => self.member.hash_password(password).await?,
+        request.hashed_password = if password.is_empty() {
             // The client may send a hash instead.
-            true => given_hash(&request.hashed_password)?,
+            given_hash(&request.hashed_password)?
+        } else {
+            self.member.hash_password(password).await?
         };
 
         let header = self

@@ -191,15 +191,18 @@ impl Edge {
     async fn check(&self, check: Check) -> Result<(), String> {
         let text = |error: StoreError| error.to_string();
         match check {
-            Check::DataCorruption => match self
-                .member
-                .alarms()
-                .iter()
-                .any(|a| a.alarm() == pb::AlarmType::Corrupt)
-            {
-                true => Err("alarm activated: CORRUPT".to_owned()),
-                false => Ok(()),
-            },
+            Check::DataCorruption => {
+                if self
+                    .member
+                    .alarms()
+                    .iter()
+                    .any(|a| a.alarm() == pb::AlarmType::Corrupt)
+                {
+                    Err("alarm activated: CORRUPT".to_owned())
+                } else {
+                    Ok(())
+                }
+            }
             Check::SerializableRead => self.read_serializable().map_err(text),
             Check::LinearizableRead => self.read_linearizable().await.map_err(text),
             Check::NonLearner if self.member.status().is_learner => {

@@ -144,16 +144,15 @@ async fn admit(State(edge): State<Edge>, request: Request, next: Next) -> Respon
         }
     }
 
-    let origin = match allows(&config.cors, "*") {
-        true => Some(HeaderValue::from_static("*")),
-        false => {
-            let origin = request.headers().get(ORIGIN).cloned();
-            origin.filter(|origin| {
-                origin
-                    .to_str()
-                    .is_ok_and(|origin| allows(&config.cors, origin))
-            })
-        }
+    let origin = if allows(&config.cors, "*") {
+        Some(HeaderValue::from_static("*"))
+    } else {
+        let origin = request.headers().get(ORIGIN).cloned();
+        origin.filter(|origin| {
+            origin
+                .to_str()
+                .is_ok_and(|origin| allows(&config.cors, origin))
+        })
     };
 
     let mut response = match *request.method() {

@@ -35,11 +35,12 @@ impl Lock for Edge {
         let claimed = session.txn(claim).await?;
 
         // A repeated call with the same lease keeps its place in the queue.
-        let revision = match claimed.succeeded {
-            true => claimed.header.as_ref().map_or(0, |header| header.revision),
-            false => ranged(&claimed, 0)
+        let revision = if claimed.succeeded {
+            claimed.header.as_ref().map_or(0, |header| header.revision)
+        } else {
+            ranged(&claimed, 0)
                 .first()
-                .map_or(0, |mine| mine.create_revision),
+                .map_or(0, |mine| mine.create_revision)
         };
         if ranged(&claimed, 1)
             .first()

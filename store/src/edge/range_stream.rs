@@ -125,11 +125,12 @@ fn is_streamable(request: &pb::RangeRequest) -> Result<(), Status> {
         request.min_create_revision,
         request.max_create_revision,
     ];
-    match bounds == [0; 4] {
-        true => Ok(()),
-        false => Err(Status::unimplemented(
+    if bounds == [0; 4] {
+        Ok(())
+    } else {
+        Err(Status::unimplemented(
             "RangeStream does not support revision filters",
-        )),
+        ))
     }
 }
 
@@ -181,17 +182,18 @@ impl Progress {
             self.next = [&last.key[..], &[0]].concat().into();
         }
 
-        let answer = match is_last {
-            true => pb::RangeResponse {
+        let answer = if is_last {
+            pb::RangeResponse {
                 header: Some(self.edge.header(self.current)),
                 kvs,
                 more,
                 count: self.count,
-            },
-            false => pb::RangeResponse {
+            }
+        } else {
+            pb::RangeResponse {
                 kvs,
                 ..Default::default()
-            },
+            }
         };
         Ok((answer, is_last))
     }

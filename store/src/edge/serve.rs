@@ -393,9 +393,10 @@ fn builder(options: ServeOptions) -> auto::Builder<TokioExecutor> {
         .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
         .max_concurrent_streams(options.concurrent_streams_max);
 
-    match options.http2_only {
-        true => builder.http2_only(),
-        false => builder,
+    if options.http2_only {
+        builder.http2_only()
+    } else {
+        builder
     }
 }
 

@@ -27,12 +27,13 @@ fn answer(status: ServingStatus) -> HealthCheckResponse {
 
 impl Edge {
     fn serving_status(&self) -> ServingStatus {
-        match !self.member.lacks_data()
+        if !self.member.lacks_data()
             && self.member.serves_clients()
             && self.refuse_limited().is_ok()
         {
-            true => ServingStatus::Serving,
-            false => ServingStatus::NotServing,
+            ServingStatus::Serving
+        } else {
+            ServingStatus::NotServing
         }
     }
 
@@ -72,9 +73,10 @@ impl Health for Edge {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         // As in etcd, only the server as a whole has a status.
-        match request.into_inner().service.is_empty() {
-            true => Ok(Response::new(answer(self.serving_status()))),
-            false => Err(Status::not_found("unknown service")),
+        if request.into_inner().service.is_empty() {
+            Ok(Response::new(answer(self.serving_status())))
+        } else {
+            Err(Status::not_found("unknown service"))
         }
     }
 
@@ -84,11 +86,12 @@ impl Health for Edge {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Statuses>, Status> {
-        let statuses: Statuses = match request.into_inner().service.is_empty() {
-            true => Box::pin(self.clone().serving_statuses()),
-            false => Box::pin(tokio_stream::once(Ok(answer(
+        let statuses: Statuses = if request.into_inner().service.is_empty() {
+            Box::pin(self.clone().serving_statuses())
+        } else {
+            Box::pin(tokio_stream::once(Ok(answer(
                 ServingStatus::ServiceUnknown,
-            )))),
+            ))))
         };
         Ok(Response::new(statuses))
     }

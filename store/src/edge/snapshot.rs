@@ -106,9 +106,10 @@ struct DiscardWhileConnected<'a>(&'a Sender);
 
 impl Write for DiscardWhileConnected<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self.0.is_closed() {
-            true => Err(io::ErrorKind::BrokenPipe.into()),
-            false => Ok(bytes.len()),
+        if self.0.is_closed() {
+            Err(io::ErrorKind::BrokenPipe.into())
+        } else {
+            Ok(bytes.len())
         }
     }
 

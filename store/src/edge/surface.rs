@@ -52,9 +52,10 @@ impl Service<http::Request<Received>> for Surface {
     }
 
     fn call(&mut self, request: http::Request<Received>) -> Answering {
-        match request.uri().path().starts_with(KV_PATH) && !is_from_web_page(request.headers()) {
-            true => Answering::Kv(self.kv.call(request)),
-            false => Answering::Rest(self.rest.call(request)),
+        if request.uri().path().starts_with(KV_PATH) && !is_from_web_page(request.headers()) {
+            Answering::Kv(self.kv.call(request))
+        } else {
+            Answering::Rest(self.rest.call(request))
         }
     }
 }

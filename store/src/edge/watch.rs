@@ -341,12 +341,13 @@ async fn leaderless(mut leadership: tokio::sync::watch::Receiver<Leadership>) {
     loop {
         let known = leadership.borrow_and_update().leader.is_some();
         let changed = leadership.changed();
-        let changed = match known {
-            true => changed.await,
-            false => match timeout(limits::LEADERLESS_WATCH_GRACE, changed).await {
+        let changed = if known {
+            changed.await
+        } else {
+            match timeout(limits::LEADERLESS_WATCH_GRACE, changed).await {
                 Ok(changed) => changed,
                 Err(_) => return,
-            },
+            }
         };
 
         if changed.is_err() {

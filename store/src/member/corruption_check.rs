@@ -209,9 +209,10 @@ impl CorruptionCheck {
         let digest = digest.await.map_err(|error| error.to_string())?;
 
         // Hashes above different compaction floors cover different revisions.
-        match digest.compact_revision == point.floor {
-            true => Ok(digest.hash),
-            false => Err("the member has compacted further".to_owned()),
+        if digest.compact_revision == point.floor {
+            Ok(digest.hash)
+        } else {
+            Err("the member has compacted further".to_owned())
         }
     }
 

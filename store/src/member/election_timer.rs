@@ -142,9 +142,10 @@ impl ElectionTimer {
         self.silence += ran;
 
         let is_outage = self.silence >= self.hiccup_max() + 3 * self.round_trip;
-        self.recovery = match is_outage {
-            true => OUTAGE_RECOVERY,
-            false => self.recovery.saturating_sub(ran),
+        self.recovery = if is_outage {
+            OUTAGE_RECOVERY
+        } else {
+            self.recovery.saturating_sub(ran)
         };
 
         if heard_ago < self.silence {

@@ -42,9 +42,10 @@ pub(super) async fn append_configuration(
     }
 
     let vote = wal.reader().vote();
-    let vote = match vote.is_empty() {
-        true => None,
-        false => Some(codec::decode::<Vote>(&vote).map_err(io::Error::other)?),
+    let vote = if vote.is_empty() {
+        None
+    } else {
+        Some(codec::decode::<Vote>(&vote).map_err(io::Error::other)?)
     };
     // A term above any that this member has seen, as if it had won an election.
     let term = vote

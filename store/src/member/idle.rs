@@ -49,9 +49,10 @@ impl Idle {
     /// Records a heartbeat, sent or received `elapsed` after the last step. Silence is not
     /// recorded, or a follower would take a dead leader for an idle one.
     pub(super) fn beat(&mut self, committed: Option<u64>, elapsed: Duration) {
-        self.quiet = match std::mem::replace(&mut self.committed, committed) == committed {
-            true => self.quiet + elapsed,
-            false => Duration::ZERO,
+        self.quiet = if std::mem::replace(&mut self.committed, committed) == committed {
+            self.quiet + elapsed
+        } else {
+            Duration::ZERO
         };
     }
 

@@ -108,13 +108,13 @@ impl Contact {
     fn current_leadership(&self, raft: &ServerState, since: Instant) -> (Leadership, Duration) {
         let term = Term(raft.vote.leader_id.term);
         let is_self = raft.leader == Some(self.replica.config.id);
-        let silence = match is_self {
+        let silence = if is_self {
             // Time in which a leader did not run counts: it may have been replaced meanwhile.
-            true => self
-                .last_acknowledged(raft)
-                .map_or(Duration::ZERO, |heard| heard.max(since).elapsed()),
+            self.last_acknowledged(raft)
+                .map_or(Duration::ZERO, |heard| heard.max(since).elapsed())
+        } else {
             // On a follower it does not: the heartbeats may be waiting in its socket.
-            false => self.last_heard().max(since).elapsed().min(self.silence()),
+            self.last_heard().max(since).elapsed().min(self.silence())
         };
 
         match (SILENT_ELECTIONS * self.election_timeout()).checked_sub(silence) {

@@ -91,12 +91,13 @@ impl MembershipChanges {
             .await?;
 
         // The operator stops the member next, so it must no longer count for the quorum.
-        match self
+        if self
             .await_configuration(|raft| !raft.is_joint() && !raft.is_voter(id))
             .await
         {
-            true => Ok(()),
-            false => Err(StoreError::Timeout),
+            Ok(())
+        } else {
+            Err(StoreError::Timeout)
         }
     }
 

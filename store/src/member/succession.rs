@@ -133,9 +133,10 @@ impl<'a> Succession<'a> {
 
         let mut reports = self.replica.links.reports(me);
         for (member, unreached) in &mut reports {
-            let is_stalled = match *member == me {
-                true => self.is_held_up_by_disk(&raft),
-                false => self.replica.links.to(*member).is_disk_stalled,
+            let is_stalled = if *member == me {
+                self.is_held_up_by_disk(&raft)
+            } else {
+                self.replica.links.to(*member).is_disk_stalled
             };
             if is_stalled {
                 unreached.extend(&voters);
@@ -164,9 +165,10 @@ impl<'a> Succession<'a> {
         let stands_still = std::mem::replace(&mut self.next_applied, next) == next;
 
         // Twice a follower's limit, so that followers on the same hardware have reported by then.
-        let limit = match stands_still && next <= raft.last_index {
-            true => 2 * DISK_STALL,
-            false => LEADER_DISK_STALL_MAX,
+        let limit = if stands_still && next <= raft.last_index {
+            2 * DISK_STALL
+        } else {
+            LEADER_DISK_STALL_MAX
         };
         self.replica.log.busy_for() >= limit
     }

@@ -181,9 +181,10 @@ impl<'a> Writer<'a> {
     }
 
     fn check_lease(&self, request: &pb::PutRequest) -> Result<(), StoreError> {
-        match request.lease != 0 && !self.core.leases.read().contains(LeaseId(request.lease)) {
-            true => Err(StoreError::LeaseNotFound),
-            false => Ok(()),
+        if request.lease != 0 && !self.core.leases.read().contains(LeaseId(request.lease)) {
+            Err(StoreError::LeaseNotFound)
+        } else {
+            Ok(())
         }
     }
 
@@ -193,9 +194,10 @@ impl<'a> Writer<'a> {
             let index = self.core.index.read();
             index.get(&request.key).is_some_and(|entry| entry.is_live())
         };
-        match needs_key && !is_live() {
-            true => Err(StoreError::KeyNotFound),
-            false => Ok(()),
+        if needs_key && !is_live() {
+            Err(StoreError::KeyNotFound)
+        } else {
+            Ok(())
         }
     }
 

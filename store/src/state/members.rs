@@ -83,9 +83,10 @@ impl Writer<'_> {
         let id = MemberId(change.id);
         {
             let mut members = self.core.members.write();
-            match change.promote {
-                true => members.promote(id)?,
-                false => members.update(id, &change.peer_urls)?,
+            if change.promote {
+                members.promote(id)?
+            } else {
+                members.update(id, &change.peer_urls)?
             }
         }
         self.store_member(id);

@@ -84,12 +84,13 @@ impl Acceptor {
             if stream.fill_buf().await? == [HANDSHAKE] {
                 return handshake(certificates, stream).await;
             }
-            match self.plaintext {
-                true => Ok(Accepted {
+            if self.plaintext {
+                Ok(Accepted {
                     stream: Box::new(stream),
                     secure: None,
-                }),
-                false => Err(refused("first record does not look like a TLS handshake")),
+                })
+            } else {
+                Err(refused("first record does not look like a TLS handshake"))
             }
         };
         tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, accepting)

@@ -66,11 +66,12 @@ impl Allowed {
         let owner = Owner::of(certificate).ok_or(CertificateError::BadEncoding)?;
         let is_allowed = self.common_names.contains(&owner.common_name)
             || self.host_names.iter().any(|host| owner.is_for(host));
-        match is_allowed {
-            true => Ok(()),
-            false => Err(Error::General(
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(Error::General(
                 "client certificate authentication failed".to_owned(),
-            )),
+            ))
         }
     }
 

@@ -57,9 +57,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 self.buffer.reserve(READ_CHUNK);
             }
             if self.stream.read_buf(&mut self.buffer).await? == 0 {
-                return match self.buffer.is_empty() {
-                    true => Ok(None),
-                    false => Err(io::ErrorKind::UnexpectedEof.into()),
+                return if self.buffer.is_empty() {
+                    Ok(None)
+                } else {
+                    Err(io::ErrorKind::UnexpectedEof.into())
                 };
             }
         }

@@ -169,11 +169,12 @@ pub(super) async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
         key,
         nonces: [nonce, answer],
     };
-    match is_signed(&key, &greeting.receiver_transcript(), &signature) {
-        true => Ok(greeting),
-        false => Err(invalid(
+    if is_signed(&key, &greeting.receiver_transcript(), &signature) {
+        Ok(greeting)
+    } else {
+        Err(invalid(
             "the process there does not speak the peer protocol",
-        )),
+        ))
     }
 }
 

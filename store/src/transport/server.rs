@@ -87,13 +87,12 @@ async fn receive(
 ) {
     let introduction = async {
         let opening = handshake::opening(&mut stream).await?;
-        match status_pages::is_http(&opening) {
-            true => Ok(Protocol::Http(opening)),
-            false => {
-                handshake::accept(&mut stream, opening, admission.keys(), admission.versions())
-                    .await
-                    .map(Protocol::Peer)
-            }
+        if status_pages::is_http(&opening) {
+            Ok(Protocol::Http(opening))
+        } else {
+            handshake::accept(&mut stream, opening, admission.keys(), admission.versions())
+                .await
+                .map(Protocol::Peer)
         }
     };
 

@@ -91,9 +91,10 @@ impl Tail {
 
     /// The last entry, or the last purged one if the log is empty.
     pub(crate) fn last(&self) -> Option<EntryId> {
-        match self.positions.is_empty() {
-            true => self.purged,
-            false => self.id_at(self.next() - 1),
+        if self.positions.is_empty() {
+            self.purged
+        } else {
+            self.id_at(self.next() - 1)
         }
     }
 

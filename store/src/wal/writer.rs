@@ -285,12 +285,13 @@ impl Writer {
         );
 
         // Without syncs nothing is durable, so recovery must never report lost data.
-        let durable = match self.options.fsync {
-            true => Offset {
+        let durable = if self.options.fsync {
+            Offset {
                 segment: *sequence,
                 byte: self.synced,
-            },
-            false => Offset::default(),
+            }
+        } else {
+            Offset::default()
         };
         let frame = self.builder.finish(*nonce, *end, durable);
 

@@ -146,16 +146,17 @@ pub fn scan(
     };
 
     if let Some(synced_end) = synced_end {
-        return match end_offset.byte == synced_end {
-            true => Ok(Scan {
+        return if end_offset.byte == synced_end {
+            Ok(Scan {
                 end: synced_end,
                 synced: synced_end,
                 stale: Vec::new(),
-            }),
-            false => Err(lost(Offset {
+            })
+        } else {
+            Err(lost(Offset {
                 segment,
                 byte: synced_end,
-            })),
+            }))
         };
     }
 

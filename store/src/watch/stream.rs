@@ -283,9 +283,10 @@ impl WatchStream {
         budget: Option<Budget>,
     ) -> Result<Option<(Outgoing, Carries)>, Heavy> {
         if let Some(reply) = self.replies.pop_front() {
-            let carries = match (reply.created || reply.canceled) && reply.compact_revision == 0 {
-                true => Carries::Reply,
-                false => Carries::Events(0),
+            let carries = if (reply.created || reply.canceled) && reply.compact_revision == 0 {
+                Carries::Reply
+            } else {
+                Carries::Events(0)
             };
             return Ok(Some((reply.into(), carries)));
         }

@@ -103,9 +103,10 @@ fn generated_chains_are_trusted_and_read_as_by_go() {
     let mut refused = 0;
     for line in BufReader::new(generator.stdout.take().unwrap()).lines() {
         let chain: Chain = serde_json::from_str(&line.unwrap()).unwrap();
-        match chain.compare() {
-            true => trusted += 1,
-            false => refused += 1,
+        if chain.compare() {
+            trusted += 1
+        } else {
+            refused += 1
         }
     }
 

@@ -37,9 +37,10 @@ pub fn lose_power_in_upgrade(lab: &mut Lab, at: usize) {
     let machine = &lab.machines[at];
     let staging_dir = programs::staging_dir(machine);
     wait_for("the upgrade to reach the machine", 2 * TIMEOUT, || {
-        match is_on_trial {
-            true => programs::executable(machine, "up").starts_with(&staging_dir),
-            false => staging_dir.exists(),
+        if is_on_trial {
+            programs::executable(machine, "up").starts_with(&staging_dir)
+        } else {
+            staging_dir.exists()
         }
         .then_some(())
     });

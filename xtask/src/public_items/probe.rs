@@ -29,9 +29,10 @@ pub fn missing<'a>(
         let mut errors: BTreeMap<usize, &str> = diagnostics.lines().filter_map(error).collect();
         let is_complete = errors.remove(&items.len()).is_some();
         if errors.is_empty() {
-            return match is_complete {
-                true => Ok(missing),
-                false => Err(Failure::new(format!("rustc gave up:\n{diagnostics}"))),
+            return if is_complete {
+                Ok(missing)
+            } else {
+                Err(Failure::new(format!("rustc gave up:\n{diagnostics}")))
             };
         }
 

@@ -123,9 +123,10 @@ fn fill_system(root: &Path, kernel: &Kernel, busybox: &Path) -> Result<(), Failu
 pub fn fill_suites(root: &Path, suites: &[&Program], arguments: &[String]) -> Result<(), Failure> {
     for suite in suites {
         // Suites expect the shim at the path where cargo has built it.
-        let place = match suite.is_test {
-            true => root.join("suites").join(&suite.name),
-            false => below(root, &suite.path),
+        let place = if suite.is_test {
+            root.join("suites").join(&suite.name)
+        } else {
+            below(root, &suite.path)
         };
         make_parent(&place)?;
         quietly(

@@ -200,11 +200,12 @@ fn built_in(kind: &Kind, plain: &[u8]) -> Result<Value, String> {
         let fits = |(former, only): &(&str, Option<&str>)| {
             *former == version && only.is_none_or(|only| only == kind.resource)
         };
-        match version == served || SAME_LAYOUT.iter().any(fits) {
-            true => Ok(()),
-            false => Err(format!(
+        if version == served || SAME_LAYOUT.iter().any(fits) {
+            Ok(())
+        } else {
+            Err(format!(
                 "it is stored as {version}, which has no equivalent"
-            )),
+            ))
         }
     };
 

@@ -250,9 +250,10 @@ fn events(screen: &Screen<'_>, target: &Target, kind: &Kind, hidden: Loaded<Valu
             td.wrap { (hidden.hidden_in(event.message())) @if event.count() > 1 { span.quiet { " ×" (event.count()) } } }
         } } };
 
-        match events.is_empty() {
-            true => empty("No Events in the last hour."),
-            false => table("Events", &["Age", "Reason", "Message"], &rows),
+        if events.is_empty() {
+            empty("No Events in the last hour.")
+        } else {
+            table("Events", &["Age", "Reason", "Message"], &rows)
         }
     })
 }

@@ -98,9 +98,10 @@ impl Fields {
                     }
                 }
                 (Next::NameStart(length), Some(&byte)) => {
-                    self.is_pseudo = match self.is_huffman {
-                        true => byte >> 1 == HUFFMAN_COLON,
-                        false => byte == b':',
+                    self.is_pseudo = if self.is_huffman {
+                        byte >> 1 == HUFFMAN_COLON
+                    } else {
+                        byte == b':'
                     };
                     Next::Text(Text::Name, length - 1)
                 }

@@ -331,9 +331,10 @@ fn trusts_unverified_email(provider: &Provider) -> bool {
 
 fn check(expression: &str, variable: &str, message: String) -> Result<Check, Invalid> {
     let program = compile("expression", expression, variable, &Type::Bool)?;
-    let message = match message.is_empty() {
-        true => format!("{expression:?} is false"),
-        false => message,
+    let message = if message.is_empty() {
+        format!("{expression:?} is false")
+    } else {
+        message
     };
     Ok(Check { program, message })
 }

@@ -58,30 +58,32 @@ impl History {
         let (replicas, reason, message) = if stable > current
             && stable > allowed.most.min(spec.max_replicas)
         {
-            match allowed.most < spec.max_replicas {
-                true => (
+            if allowed.most < spec.max_replicas {
+                (
                     allowed.most,
                     "ScaleUpLimit",
                     "the desired replica count is increasing faster than the maximum scale rate",
-                ),
-                false => (
+                )
+            } else {
+                (
                     spec.max_replicas,
                     "TooManyReplicas",
                     "the desired replica count is more than the maximum replica count",
-                ),
+                )
             }
         } else if stable < current && stable < allowed.least.max(least) {
-            match allowed.least > least {
-                true => (
+            if allowed.least > least {
+                (
                     allowed.least,
                     "ScaleDownLimit",
                     "the desired replica count is decreasing faster than the maximum scale rate",
-                ),
-                false => (
+                )
+            } else {
+                (
                     least,
                     "TooFewReplicas",
                     "the desired replica count is less than the minimum replica count",
-                ),
+                )
             }
         } else {
             (

@@ -79,12 +79,13 @@ impl<'a> Listener<'a> {
     }
 
     pub(crate) fn kinds_verdict(self) -> Verdict {
-        match items(self.spec, "/allowedRoutes/kinds").len() <= self.kinds().len() {
-            true => Ok(()),
-            false => Err((
+        if items(self.spec, "/allowedRoutes/kinds").len() <= self.kinds().len() {
+            Ok(())
+        } else {
+            Err((
                 "InvalidRouteKinds",
                 "only HTTPRoute and GRPCRoute are supported".to_owned(),
-            )),
+            ))
         }
     }
 

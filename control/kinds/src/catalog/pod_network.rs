@@ -25,12 +25,13 @@ impl FromStr for PodNetwork {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let networks: Networks = text.parse()?;
-        match networks
+        if networks
             .iter()
             .all(|network| network.prefix_length() <= node_prefix_length(network.family()))
         {
-            true => Ok(Self(networks)),
-            false => Err("each node needs a /24, and with IPv6 a /64"),
+            Ok(Self(networks))
+        } else {
+            Err("each node needs a /24, and with IPv6 a /64")
         }
     }
 }

@@ -102,9 +102,10 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
     /// Validates an update of the object or of a subresource that has the object as its body. The
     /// stored object may be older than a rule, so the errors that it has already do not count.
     fn validate_change(&self, new: &Value, old: &Value, target: Target) -> Vec<FieldError> {
-        let mut errors = match self.is_valid_alike(new, old) {
-            true => Vec::new(),
-            false => self.validate(new),
+        let mut errors = if self.is_valid_alike(new, old) {
+            Vec::new()
+        } else {
+            self.validate(new)
         };
         if !errors.is_empty() {
             let stored = self.validate(old);

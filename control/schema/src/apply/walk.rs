@@ -319,9 +319,10 @@ pub(super) fn field_set<'a>(
             for (at, item) in items.iter().enumerate() {
                 let element = identity(shape, at, item)?;
                 // Several items with one identity are owned together, without their fields.
-                let set = match sets.contains_key(&element) {
-                    true => FieldSet::member(),
-                    false => field_set(item_type(shape), item)?.with_member(true),
+                let set = if sets.contains_key(&element) {
+                    FieldSet::member()
+                } else {
+                    field_set(item_type(shape), item)?.with_member(true)
                 };
                 sets.insert(element, set);
             }

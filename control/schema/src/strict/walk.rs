@@ -110,24 +110,26 @@ impl Walk {
     /// Counts a value before memory is allocated for it.
     fn count<E: Error>(&mut self) -> Result<(), E> {
         self.values += 1;
-        match self.values > limits::BODY_VALUES_MAX {
-            true => Err(E::custom(format_args!(
+        if self.values > limits::BODY_VALUES_MAX {
+            Err(E::custom(format_args!(
                 "more than {} values",
                 limits::BODY_VALUES_MAX
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 
     /// Counts a typed object, which will grow by its defaults.
     fn count_object<E: Error>(&mut self) -> Result<(), E> {
         self.objects += 1;
-        match self.objects > limits::BODY_OBJECTS_MAX {
-            true => Err(E::custom(format_args!(
+        if self.objects > limits::BODY_OBJECTS_MAX {
+            Err(E::custom(format_args!(
                 "more than {} objects",
                 limits::BODY_OBJECTS_MAX
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 

@@ -104,13 +104,14 @@ impl Program {
             types: HashMap::new(),
         };
         let result = check.node(&root);
-        match check.issues.is_empty() {
-            true => Ok(Compiled {
+        if check.issues.is_empty() {
+            Ok(Compiled {
                 program: Self { root },
                 result,
                 types: check.types,
-            }),
-            false => Err(CompileError::new(text, check.issues)),
+            })
+        } else {
+            Err(CompileError::new(text, check.issues))
         }
     }
 

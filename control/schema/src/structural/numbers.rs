@@ -76,9 +76,10 @@ pub(super) fn check(
 
     if let Some((min, is_in_range)) = minimum {
         let (operand, min) = comparable(number, min, is_in_range);
-        let (is_valid, than) = match limits.is_minimum_exclusive {
-            true => (operand.exceeds(min), "greater than"),
-            false => (!min.exceeds(operand), "greater than or equal to"),
+        let (is_valid, than) = if limits.is_minimum_exclusive {
+            (operand.exceeds(min), "greater than")
+        } else {
+            (!min.exceeds(operand), "greater than or equal to")
         };
         if !is_valid {
             errors.push(validation.invalid(
@@ -91,9 +92,10 @@ pub(super) fn check(
 
     if let Some((max, is_in_range)) = maximum {
         let (operand, max) = comparable(number, max, is_in_range);
-        let (is_valid, than) = match limits.is_maximum_exclusive {
-            true => (max.exceeds(operand), "less than"),
-            false => (!operand.exceeds(max), "less than or equal to"),
+        let (is_valid, than) = if limits.is_maximum_exclusive {
+            (max.exceeds(operand), "less than")
+        } else {
+            (!operand.exceeds(max), "less than or equal to")
         };
         if !is_valid {
             errors.push(validation.invalid(

@@ -320,16 +320,15 @@ impl<'v> Evaluation<'v> {
             Ok(_) => self.failure(rule, cursor, &variables, path),
             Err(Error::OutOfBudget) => {
                 self.is_over = true;
-                refuse(match self.budget.is_spent() {
-                    true => {
-                        "validation failed due to running out of cost budget, no further validation rules will be run"
+                refuse(if self.budget.is_spent() {
+                    "validation failed due to running out of cost budget, no further validation rules will be run"
                             .to_owned()
-                    }
-                    false => format!(
+                } else {
+                    format!(
                         "'{}': no further validation rules will be run due to call cost exceeds limit for rule: {}",
                         Error::OutOfBudget,
                         rule.shown()
-                    ),
+                    )
                 });
             }
             Err(Error::Failed(why)) if why == "no such overload" => refuse(format!(
@@ -376,13 +375,13 @@ impl<'v> Evaluation<'v> {
         let is_usable = |text: &String| {
             !text.is_empty() && !text.contains('\n') && text.len() <= limits::CEL_MESSAGE_SIZE_MAX
         };
-        let detail =
-            message
-                .filter(is_usable)
-                .unwrap_or_else(|| match rule.rule.message.is_empty() {
-                    true => format!("failed rule: {}", rule.shown()),
-                    false => rule.rule.message.trim().to_owned(),
-                });
+        let detail = message.filter(is_usable).unwrap_or_else(|| {
+            if rule.rule.message.is_empty() {
+                format!("failed rule: {}", rule.shown())
+            } else {
+                rule.rule.message.trim().to_owned()
+            }
+        });
 
         let field = match &rule.field_path {
             Some(field_path) => path.field(field_path).to_string(),

@@ -134,9 +134,10 @@ impl Validation<'_> {
         let types = expected_types(schema);
 
         if value.is_null() {
-            match schema.is_nullable || types.is_empty() {
-                true => outcome.checks += 1,
-                false => outcome.error(self.wrong_type(path, &names(types), "null")),
+            if schema.is_nullable || types.is_empty() {
+                outcome.checks += 1
+            } else {
+                outcome.error(self.wrong_type(path, &names(types), "null"))
             }
             self.enumeration(value, limits, path, &mut outcome);
             return outcome;

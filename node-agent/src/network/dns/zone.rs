@@ -283,15 +283,14 @@ impl Answerer<'_> {
     /// The Service's own addresses, or those of its endpoints: all if it is headless, or those
     /// called `host`.
     fn addresses(&self, spec: &ServiceSpec, host: Option<&str>) -> Vec<Record> {
-        let addresses: BTreeSet<IpAddr> = match is_headless(spec) || host.is_some() {
-            true => {
-                let endpoints = self
-                    .entry
-                    .slices()
-                    .flat_map(|slice| endpoints_called(slice, host));
-                endpoints.map(|(_, address)| address).collect()
-            }
-            false => cluster_addresses(spec),
+        let addresses: BTreeSet<IpAddr> = if is_headless(spec) || host.is_some() {
+            let endpoints = self
+                .entry
+                .slices()
+                .flat_map(|slice| endpoints_called(slice, host));
+            endpoints.map(|(_, address)| address).collect()
+        } else {
+            cluster_addresses(spec)
         };
         addresses
             .into_iter()

@@ -139,11 +139,11 @@ impl PodRoutes {
             .hops
             .values()
             .any(|hop| matches!(hop, Hop::Tunnel(..)));
-        let device = match uses_tunnels {
-            true => self
-                .open_device(&mut netlink, own, &links)
-                .map_err(failed("cannot create a VXLAN interface")),
-            false => self.remove_device(&mut netlink).map(|()| None),
+        let device = if uses_tunnels {
+            self.open_device(&mut netlink, own, &links)
+                .map_err(failed("cannot create a VXLAN interface"))
+        } else {
+            self.remove_device(&mut netlink).map(|()| None)
         };
         // The error is returned at the end, so that the other routes are still written.
         let interface = *device.as_ref().unwrap_or(&None);

@@ -90,9 +90,10 @@ impl Table {
                     self.claims.remove(frontend);
                 }
             }
-            match routes.is_empty() {
-                true => self.services.remove(&name),
-                false => self.services.insert(name, routes),
+            if routes.is_empty() {
+                self.services.remove(&name)
+            } else {
+                self.services.insert(name, routes)
             };
 
             // Frontends share elements, so an element leaves the kernel only with its last use.

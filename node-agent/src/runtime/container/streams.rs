@@ -54,9 +54,10 @@ pub(super) fn open(
         ));
     }
 
-    let (stdin, stdin_write) = match with_stdin {
-        true => pipe_with(PipeFlags::CLOEXEC).map(|(read, write)| (Some(read), Some(write)))?,
-        false => (None, None),
+    let (stdin, stdin_write) = if with_stdin {
+        pipe_with(PipeFlags::CLOEXEC).map(|(read, write)| (Some(read), Some(write)))?
+    } else {
+        (None, None)
     };
     let (stdout_read, stdout) = pipe_with(PipeFlags::CLOEXEC)?;
     let (stderr_read, stderr) = pipe_with(PipeFlags::CLOEXEC)?;

@@ -339,17 +339,18 @@ impl Shim {
     }
 
     pub(super) fn not_running(&self, name: &str) -> Answer {
-        match self
+        if self
             .state
             .containers
             .iter()
             .any(|container| container.key.name == name)
         {
-            true => Answer::NotStarted(StartError::new(
+            Answer::NotStarted(StartError::new(
                 Stage::Sandbox,
                 format!("container {name:?} is not running"),
-            )),
-            false => Answer::NoContainer,
+            ))
+        } else {
+            Answer::NoContainer
         }
     }
 }

@@ -78,16 +78,15 @@ impl EmptySandbox {
             .attach(&shims, pid, false)
             .map_err(RuntimeError::io("cannot enter the shims' cgroup"))?;
 
-        let users = match plan.user_namespace {
-            true => Some(
+        let users = if plan.user_namespace {
+            Some(
                 UserNamespace::create(proof, pid, namespaces(plan))
                     .map_err(RuntimeError::io(NO_USERS))?,
-            ),
-            false => {
-                sys::unshare(proof, namespaces(plan))
-                    .map_err(RuntimeError::io("cannot create namespaces"))?;
-                None
-            }
+            )
+        } else {
+            sys::unshare(proof, namespaces(plan))
+                .map_err(RuntimeError::io("cannot create namespaces"))?;
+            None
         };
 
         let mounts = PodMounts::create(plan, state_dir, users)

@@ -76,11 +76,12 @@ async fn find_black_hole(url: &str) -> io::Result<Option<usize>> {
     for bytes in PACKET_BYTES {
         if !passes(url, bytes).await? {
             // The size is to blame only if a smaller one still passes.
-            return match passes(url, passing).await? {
-                true => Ok(Some(passing)),
-                false => Err(io::Error::other(
+            return if passes(url, passing).await? {
+                Ok(Some(passing))
+            } else {
+                Err(io::Error::other(
                     "it accepts connections, but reads nothing",
-                )),
+                ))
             };
         }
         passing = bytes;

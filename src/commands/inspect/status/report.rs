@@ -694,9 +694,10 @@ fn skew(members: &[Member], nodes: &[NodeRow], installed: Option<&str>) -> Optio
     all.sort();
     all.dedup_by_key(|(name, _)| *name);
     let names = listed(all.iter().map(|(name, _)| name.as_str()))?;
-    let message = match are_older {
-        true => format!("{SKEW}: a release before {newest} runs on {names}"),
-        false => format!("{SKEW}: a build other than {newest} runs on {names}"),
+    let message = if are_older {
+        format!("{SKEW}: a release before {newest} runs on {names}")
+    } else {
+        format!("{SKEW}: a build other than {newest} runs on {names}")
     };
     Some(warning(
         message,

@@ -215,12 +215,13 @@ impl Access {
     async fn answer(&self, url: &str, member: &ListedMember, cluster: ClusterId) -> Answer {
         match self.overview(url).await {
             Ok(Some(overview)) if (overview.id, overview.cluster) != (member.id, cluster) => {
-                match self.is_succeeded_by(&overview) && overview.cluster != cluster {
-                    true => Answer::Restored,
-                    false => Answer::Silent(
+                if self.is_succeeded_by(&overview) && overview.cluster != cluster {
+                    Answer::Restored
+                } else {
+                    Answer::Silent(
                         Silence::Foreign,
                         "another member has its address".to_owned(),
-                    ),
+                    )
                 }
             }
             Ok(Some(overview)) => Answer::Overview(Box::new(overview)),

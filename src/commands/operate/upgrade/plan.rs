@@ -118,12 +118,13 @@ impl Plan {
     /// Empty if all machines take part.
     pub fn manual_steps(&self) -> String {
         let names: Vec<_> = self.left_out().map(|it| escaped(&it.name)).collect();
-        match names.is_empty() {
-            true => String::new(),
-            false => format!(
+        if names.is_empty() {
+            String::new()
+        } else {
+            format!(
                 "\nUpgrade these by hand: {}. {MANUAL_STEPS}",
                 names.join(", ")
-            ),
+            )
         }
     }
 

@@ -89,9 +89,12 @@ pub(super) fn refused_successor(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>
     let id = id_if(set, &["DaemonSet", "StatefulSet"])?;
     let is_daemon_set = id.kind == "DaemonSet";
     // The names of a DaemonSet's pods differ between runs.
-    let slot = |pod: &Value| match is_daemon_set {
-        true => node::name(pod).to_owned(),
-        false => Id::of(pod).name,
+    let slot = |pod: &Value| {
+        if is_daemon_set {
+            node::name(pod).to_owned()
+        } else {
+            Id::of(pod).name
+        }
     };
     let [one, other]: [BTreeSet<_>; 2] =
         runs.map(|run| run.victims(&id).into_iter().map(slot).collect());
@@ -110,9 +113,10 @@ pub(super) fn refused_successor(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>
         return differs(runs, revisions).then(|| vec![old_revisions]);
     }
 
-    let pods = match is_daemon_set {
-        true => Open::Pods(id.clone(), &one ^ &other),
-        false => Open::NamedPods(&one ^ &other),
+    let pods = if is_daemon_set {
+        Open::Pods(id.clone(), &one ^ &other)
+    } else {
+        Open::NamedPods(&one ^ &other)
     };
     Some(vec![pods, Open::Counts(id), old_revisions])
 }

@@ -108,12 +108,13 @@ impl Strategy for Policy {
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         let spec = admissionregistration_v1::ValidatingAdmissionPolicy::of(object).spec();
-        let count = match self.is_mutating {
-            true => admissionregistration_v1::MutatingAdmissionPolicy::of(object)
+        let count = if self.is_mutating {
+            admissionregistration_v1::MutatingAdmissionPolicy::of(object)
                 .spec()
                 .mutations()
-                .len(),
-            false => spec.validations().len(),
+                .len()
+        } else {
+            spec.validations().len()
         };
         let parameters = match spec.param_kind().present() {
             Some(kind) => format!("{}/{}", kind.api_version(), kind.kind()),

@@ -223,12 +223,13 @@ impl Strategy for Pod {
 
     /// Whoever changes a label or a finalizer is not the author of the spec.
     fn update_warnings(&self, new: &Value, old: &Value) -> Vec<String> {
-        match json::equal(
+        if json::equal(
             core_v1::Pod::of(new).spec().json(),
             core_v1::Pod::of(old).spec().json(),
         ) {
-            true => Vec::new(),
-            false => self.warnings(new),
+            Vec::new()
+        } else {
+            self.warnings(new)
         }
     }
 

@@ -57,11 +57,12 @@ pub fn decide<'a>(pod: &Value, budgets: &'a [Value]) -> Result<Eviction<'a>, Api
         .unhealthy_pod_eviction_policy()
         == Some("AlwaysAllow")
         || (current >= desired && desired > 0);
-    match !is_ready(pod) && is_unprotected {
-        true => Ok(Eviction::IfUnchanged {
+    if !is_ready(pod) && is_unprotected {
+        Ok(Eviction::IfUnchanged {
             budget: Some(budget),
-        }),
-        false => Ok(Eviction::Budgeted(budget)),
+        })
+    } else {
+        Ok(Eviction::Budgeted(budget))
     }
 }
 

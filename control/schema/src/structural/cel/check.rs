@@ -276,9 +276,10 @@ impl<'s> Check<'s> {
                     .collect::<Vec<_>>()
                     .join(", ")
             };
-            let signature = match is_method {
-                true => format!("{}.({})", args[0], shown(&args[1..])),
-                false => format!("({})", shown(args)),
+            let signature = if is_method {
+                format!("{}.({})", args[0], shown(&args[1..]))
+            } else {
+                format!("({})", shown(args))
             };
             return self.report(
                 at,

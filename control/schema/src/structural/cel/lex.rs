@@ -191,11 +191,12 @@ impl<'t> Lexer<'t> {
                 let length = self.rest.len() - after.len();
                 let at = self.at;
                 self.skip(length);
-                return match is_bytes {
-                    true => Ok(Token::Bytes(escaped)),
-                    false => String::from_utf8(escaped)
+                return if is_bytes {
+                    Ok(Token::Bytes(escaped))
+                } else {
+                    String::from_utf8(escaped)
                         .map(Token::String)
-                        .map_err(|_| Issue::new(at, "invalid string literal".to_owned())),
+                        .map_err(|_| Issue::new(at, "invalid string literal".to_owned()))
                 };
             }
 

@@ -105,12 +105,13 @@ impl Parser {
     /// Counts nesting, and chains of operators, which nest to the left.
     fn deepen(&mut self) -> Result<(), Issue> {
         self.depth += 1;
-        match self.depth > limits::CEL_DEPTH_MAX {
-            true => Err(self.issue(&format!(
+        if self.depth > limits::CEL_DEPTH_MAX {
+            Err(self.issue(&format!(
                 "expression recursion limit exceeded: {}",
                 limits::CEL_DEPTH_MAX
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 

@@ -52,10 +52,11 @@ pub(super) fn check_required(names: Names<'_>, errors: &mut Vec<FieldError>) {
 /// Also checks `status.acceptedNames`, where all names may be absent.
 pub(super) fn check(names: Names<'_>, path: &str, errors: &mut Vec<FieldError>) {
     let mut check = |field: &str, name: &str| {
-        let why = match matches!(field, "kind" | "listKind") {
-            false => dns1035_label(name),
-            true => dns1035_label(&name.to_lowercase())
-                .map(|why| format!("may have mixed case, but should otherwise match: {why}")),
+        let why = if matches!(field, "kind" | "listKind") {
+            dns1035_label(&name.to_lowercase())
+                .map(|why| format!("may have mixed case, but should otherwise match: {why}"))
+        } else {
+            dns1035_label(name)
         };
         if let Some(why) = why {
             errors.push(invalid(format!("{path}.{field}"), name, &why));

@@ -266,9 +266,10 @@ fn check_selectable_fields(
                        formats are allowed.";
             errors.push(invalid(&field, json_path, why));
         }
-        match unique.contains(&found) {
-            true => errors.push(errors::duplicate(field, &json_path.into())),
-            false => unique.push(found),
+        if unique.contains(&found) {
+            errors.push(errors::duplicate(field, &json_path.into()))
+        } else {
+            unique.push(found)
         }
     }
 

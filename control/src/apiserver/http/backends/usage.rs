@@ -75,9 +75,12 @@ impl Backends {
 
     async fn measure(&self, kind: &Kind, objects: &[Value]) -> Vec<Value> {
         let is_node = kind.resource == "nodes";
-        let node_of = |object: &Value| match is_node {
-            true => typed::metadata(object).name().to_owned(),
-            false => core_v1::Pod::of(object).spec().node_name().to_owned(),
+        let node_of = |object: &Value| {
+            if is_node {
+                typed::metadata(object).name().to_owned()
+            } else {
+                core_v1::Pod::of(object).spec().node_name().to_owned()
+            }
         };
 
         let nodes: HashSet<String> = objects

@@ -88,12 +88,12 @@ impl Proxy {
         let is_http1 = request.version() < Version::HTTP_2;
 
         let may_work = permit.may_work();
-        let mut response = match may_work {
-            true => self
-                .forward(request, client, &permit)
+        let mut response = if may_work {
+            self.forward(request, client, &permit)
                 .await
-                .unwrap_or_else(Response::from),
-            false => refuse(StatusCode::SERVICE_UNAVAILABLE, "too many connections"),
+                .unwrap_or_else(Response::from)
+        } else {
+            refuse(StatusCode::SERVICE_UNAVAILABLE, "too many connections")
         };
 
         // A busy client must leave a draining proxy this way: a close could cross its next request.

@@ -49,9 +49,12 @@ pub(super) fn estimate<'s>(function: &str, args: &[Argument<'_, 's>]) -> Estimat
 
 /// An argument of a dynamic type costs as much as the most expensive type that it could have.
 fn of_operator<'s>(function: &str, args: &[Argument<'_, 's>]) -> Option<Estimate<'s>> {
-    let on_text = |size: u64| match args.iter().any(Argument::is_text) {
-        true => Some(scan(size)),
-        false => args.iter().all(Argument::is_dyn).then(|| scan(size).max(1)),
+    let on_text = |size: u64| {
+        if args.iter().any(Argument::is_text) {
+            Some(scan(size))
+        } else {
+            args.iter().all(Argument::is_dyn).then(|| scan(size).max(1))
+        }
     };
 
     Some(match (function, args) {

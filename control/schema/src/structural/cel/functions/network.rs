@@ -143,9 +143,10 @@ pub struct Url {
 impl Url {
     fn parse(text: &str) -> Result<Self, Error> {
         if !formats::is_uri(text) {
-            let why = match text.contains(|c: char| c.is_ascii_control()) {
-                true => "net/url: invalid control character in URL",
-                false => "invalid URI for request",
+            let why = if text.contains(|c: char| c.is_ascii_control()) {
+                "net/url: invalid control character in URL"
+            } else {
+                "invalid URI for request"
             };
             let why = format!("parse {text:?}: {why}");
             return Err(Error::failed(format!(

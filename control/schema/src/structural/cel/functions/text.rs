@@ -160,10 +160,11 @@ fn position<'v>(
         .char_indices()
         .nth(from as usize)
         .map_or(text.len(), |(at, _)| at);
-    let found = match is_last {
+    let found = if is_last {
         // The last occurrence that starts at `from` or before.
-        true => text[..text.floor_char_boundary(start + part.len())].rfind(part),
-        false => text[start..].find(part).map(|at| at + start),
+        text[..text.floor_char_boundary(start + part.len())].rfind(part)
+    } else {
+        text[start..].find(part).map(|at| at + start)
     };
     Ok(Value::Int(
         found.map_or(-1, |at| text[..at].chars().count() as i64),
