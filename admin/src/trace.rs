@@ -129,9 +129,13 @@ async fn requests(client: &Client, pod: &Pod) -> Vec<Stage> {
             .rfind(|change| change.write.verb == Verb::Created);
         let owners =
             created.map(|created| typed::metadata(&created.write.after).owner_references());
-        let (Some(owner), true) = (owners.and_then(|all| all.first()), write.is_automatic()) else {
+        let Some(owner) = owners.and_then(|all| all.first()) else {
             break;
         };
+        if !write.is_automatic() {
+            break;
+        }
+
         let (group, _) = owner.api_version().split_once('/').unwrap_or_default();
         subject.resource = format!("{}.{group}", owner.kind());
         subject.name = owner.name().to_owned();

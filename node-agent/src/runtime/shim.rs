@@ -667,8 +667,9 @@ impl Shim {
             return true;
         }
 
-        let (Some(number), true) = (self.closing, self.running.is_empty()) else {
-            return false;
+        let number = match self.closing {
+            Some(number) if self.running.is_empty() => number,
+            _ => return false,
         };
         self.send(&Message::Reply {
             number,

@@ -419,8 +419,9 @@ fn token_error(
 ) -> Option<String> {
     let reference = request.spec().bound_object_ref();
     let is_pod = reference.kind() == "Pod" && reference.api_version() == "v1";
-    let (true, Some(pod)) = (is_pod, pod.map(core_v1::Pod::of)) else {
-        return Some("node requested token not bound to a pod".to_owned());
+    let pod = match pod {
+        Some(pod) if is_pod => core_v1::Pod::of(pod),
+        _ => return Some("node requested token not bound to a pod".to_owned()),
     };
 
     let uid = reference.uid();

@@ -188,10 +188,13 @@ impl Handshake {
         let has_version = request
             .get(SEC_WEBSOCKET_VERSION)
             .is_some_and(|version| version == VERSION);
-        let (true, Some(key)) = (has_version, request.get(SEC_WEBSOCKET_KEY)) else {
-            return Err(ApiError::bad_request(format!(
-                "a WebSocket needs Sec-WebSocket-Key, and Sec-WebSocket-Version {VERSION}"
-            )));
+        let key = match request.get(SEC_WEBSOCKET_KEY) {
+            Some(key) if has_version => key,
+            _ => {
+                return Err(ApiError::bad_request(format!(
+                    "a WebSocket needs Sec-WebSocket-Key, and Sec-WebSocket-Version {VERSION}"
+                )));
+            }
         };
 
         let accept = derive_accept_key(key.as_bytes());

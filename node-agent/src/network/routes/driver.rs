@@ -217,7 +217,7 @@ impl RouteReconciler {
         let new = (mode != Mode::None || written.is_err()).then_some(written);
         outcome.send_if_modified(|old| {
             let is_new = *old != new;
-            if let (true, Some(Err(error))) = (is_new, &new) {
+            if is_new && let Some(Err(error)) = &new {
                 tracing::error!(error, "pods may not reach those of other nodes, retrying");
             }
             *old = new;

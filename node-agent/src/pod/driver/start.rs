@@ -284,12 +284,13 @@ async fn env_files(
             .iter()
             .flatten()
             .any(|volume| volume.name == name && volume.empty_dir.is_some());
-        let (Some(plan::VolumeLocation::Path(root)), true) =
-            (locate(&context.files, pod, &name), is_empty_dir)
-        else {
-            return Err(format!(
-                "fileKeyRef: volume {name:?} is not an emptyDir on disk"
-            ));
+        let root = match locate(&context.files, pod, &name) {
+            Some(plan::VolumeLocation::Path(root)) if is_empty_dir => root,
+            _ => {
+                return Err(format!(
+                    "fileKeyRef: volume {name:?} is not an emptyDir on disk"
+                ));
+            }
         };
 
         let room = ENV_FILES_BYTES_MAX - files.values().map(String::len).sum::<usize>();

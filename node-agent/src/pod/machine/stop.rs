@@ -52,8 +52,9 @@ impl Machine {
     pub(super) fn stop_for_restart(&mut self, now: Timestamp, next: &mut Next) {
         for container in 0..self.containers.len() {
             let record = &self.containers[container];
-            let (Some(grace_s), true) = (record.restart_grace_s, record.is_running()) else {
-                continue;
+            let grace_s = match record.restart_grace_s {
+                Some(grace_s) if record.is_running() => grace_s,
+                _ => continue,
             };
             self.begin_stop(
                 container,

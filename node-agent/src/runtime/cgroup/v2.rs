@@ -142,28 +142,36 @@ impl V2 {
             pids,
         } = *limits;
 
-        if let (Some(bytes), true) = (memory_bytes, has("memory")) {
+        if let Some(bytes) = memory_bytes
+            && has("memory")
+        {
             set(warnings, directory.join("memory.max"), &bytes.to_string());
             // Absent without swap accounting.
             if directory.join("memory.swap.max").exists() {
                 set(warnings, directory.join("memory.swap.max"), "0");
             }
         }
-        if let (Some(shares), true) = (cpu_shares, has("cpu")) {
+        if let Some(shares) = cpu_shares
+            && has("cpu")
+        {
             set(
                 warnings,
                 directory.join("cpu.weight"),
                 &weight_from_shares(shares).to_string(),
             );
         }
-        if let (Some(quota), true) = (cpu_quota_us, has("cpu")) {
+        if let Some(quota) = cpu_quota_us
+            && has("cpu")
+        {
             set(
                 warnings,
                 directory.join("cpu.max"),
                 &format!("{quota} {CPU_PERIOD_US}"),
             );
         }
-        if let (Some(pids), true) = (pids, has("pids")) {
+        if let Some(pids) = pids
+            && has("pids")
+        {
             set(warnings, directory.join("pids.max"), &pids.to_string());
         }
     }

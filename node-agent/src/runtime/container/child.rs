@@ -322,7 +322,9 @@ pub(super) fn drop_privileges(plan: &ContainerPlan, prepared: &PreparedProcess) 
     at(Step::Keyring, 0, sys::join_new_session_keyring())?;
 
     // Without `no_new_privs`, loading a filter takes CAP_SYS_ADMIN, which is about to go.
-    if let (Some(program), false) = (&prepared.seccomp, plan.no_new_privileges) {
+    if let Some(program) = &prepared.seccomp
+        && !plan.no_new_privileges
+    {
         at(Step::Seccomp, 0, sys::load_seccomp(program))?;
     }
 

@@ -207,12 +207,13 @@ fn check_propagation(mount: &Mount, privileged: bool) -> io::Result<()> {
     if mount.propagation != Propagation::Bidirectional {
         return Ok(());
     }
-    let (MountSource::Bind(path) | MountSource::BindBelow { root: path, .. }, true) =
-        (&mount.source, privileged)
-    else {
-        return Err(io::Error::other(
-            "Bidirectional propagation needs a privileged container and a directory of the node",
-        ));
+    let path = match &mount.source {
+        MountSource::Bind(path) | MountSource::BindBelow { root: path, .. } if privileged => path,
+        _ => {
+            return Err(io::Error::other(
+                "Bidirectional propagation needs a privileged container and a directory of the node",
+            ));
+        }
     };
 
     let id = format!(

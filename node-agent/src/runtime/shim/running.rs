@@ -170,7 +170,9 @@ impl Running {
     /// Stops reading an output, which stops the container when the pipe is full.
     pub(super) fn pause(&mut self, output: Output, epoll: &OwnedFd) {
         let pipe = self.pipe(output);
-        if let (Some(fd), false) = (&pipe.fd, pipe.is_paused) {
+        if let Some(fd) = &pipe.fd
+            && !pipe.is_paused
+        {
             // Without events epoll would still report the end of the file again and again.
             pipe.is_paused = epoll::delete(epoll, fd).is_ok();
         }
@@ -178,7 +180,9 @@ impl Running {
 
     pub(super) fn resume(&mut self, output: Output, epoll: &OwnedFd, token: u64) {
         let pipe = self.pipe(output);
-        if let (Some(fd), true) = (&pipe.fd, pipe.is_paused) {
+        if let Some(fd) = &pipe.fd
+            && pipe.is_paused
+        {
             let added = epoll::add(
                 epoll,
                 fd,

@@ -310,9 +310,9 @@ impl Backends {
             let request = request.body(Body::empty())?;
             let response = self.send_out(&destination, request).await?;
 
-            let location = response.headers().get(LOCATION);
-            let (true, Some(location)) = (response.status().is_redirection(), location) else {
-                return json_of(response, size_max).await;
+            let location = match response.headers().get(LOCATION) {
+                Some(location) if response.status().is_redirection() => location,
+                _ => return json_of(response, size_max).await,
             };
             let next = location.to_str().ok().and_then(|to| url::join(&url, to));
             url = next.ok_or(OutgoingError::InvalidRedirect)?;
