@@ -26,12 +26,13 @@ use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 use tar::EntryType;
 
-use self::metadata::{set_opaque, set_time, through_proc};
+use self::metadata::{set_opaque, through_proc};
 use self::reader::{Entry, Reader};
 use super::archive::{Allowance, Budget, check_room, decompressed};
 use super::digest::HashingReader;
 use super::limits::{LAYER_BYTES_MAX, PARENT_LINKS_MAX};
 use crate::io::confined::open_confined;
+use crate::io::directory::set_time;
 use crate::io::removal::remove_tree;
 
 const WHITEOUT_PREFIX: &[u8] = b".wh.";

@@ -14,7 +14,9 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Component, Path};
 
-use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, RawDir, ResolveFlags, Uid};
+use rustix::fs::{
+    AtFlags, CWD, FileType, Gid, Mode, OFlags, RawDir, ResolveFlags, Timespec, Timestamps, Uid,
+};
 use rustix::io::Errno;
 
 use super::id_map::{GROUPS, USERS};
@@ -315,6 +317,26 @@ impl Directory {
             how,
         )?)
     }
+}
+
+/// Sets the times of access and modification of an entry, in seconds and nanoseconds. A symlink is
+/// not followed.
+pub(crate) fn set_time(
+    parent: BorrowedFd<'_>,
+    name: &OsStr,
+    (tv_sec, tv_nsec): (i64, i64),
+) -> io::Result<()> {
+    let time = Timespec { tv_sec, tv_nsec };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    Ok(rustix::fs::utimensat(
+        parent,
+        name,
+        &times,
+        AtFlags::SYMLINK_NOFOLLOW,
+    )?)
 }
 
 impl AsFd for Directory {

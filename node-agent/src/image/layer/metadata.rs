@@ -5,10 +5,11 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::fs::{AtFlags, Gid, Mode, Uid, XattrFlags};
 use tar::EntryType;
 
 use super::reader::Entry;
+use crate::io::directory::set_time;
 use crate::io::id_map;
 
 pub(crate) const PAX_XATTR_PREFIX: &str = "SCHILY.xattr.";
@@ -43,24 +44,6 @@ pub(super) fn apply(parent: BorrowedFd<'_>, name: &OsStr, entry: &Entry) -> io::
 fn id(value: i64) -> io::Result<u32> {
     let id = u32::try_from(value).ok().filter(|id| *id != u32::MAX);
     id.ok_or_else(|| io::Error::other(format!("{value} is not a user or group id")))
-}
-
-pub(super) fn set_time(
-    parent: BorrowedFd<'_>,
-    name: &OsStr,
-    (tv_sec, tv_nsec): (i64, i64),
-) -> io::Result<()> {
-    let time = Timespec { tv_sec, tv_nsec };
-    let times = Timestamps {
-        last_access: time,
-        last_modification: time,
-    };
-    Ok(rustix::fs::utimensat(
-        parent,
-        name,
-        &times,
-        AtFlags::SYMLINK_NOFOLLOW,
-    )?)
 }
 
 /// The attribute that hides a directory's lower layers. In a user namespace, overlays are mounted

@@ -5,14 +5,15 @@
 
 use std::ffi::OsStr;
 use std::io::{self, Read, Seek as _, SeekFrom};
+use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::lchown;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, Timespec, Timestamps, XattrFlags};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, XattrFlags};
 
 use super::stream::{File, Frame, invalid, path_of, travels};
-use crate::io::directory::{Directory, component};
+use crate::io::directory::{Directory, component, set_time};
 use crate::io::with_path;
 use crate::limits::MOVED_DEPTH_MAX;
 
@@ -29,11 +30,8 @@ pub(super) fn read(parent: &Directory, name: &str, input: &mut dyn Read) -> io::
     };
 
     let root = &parent.enter_same_mount(name.as_ref())?;
-    Import {
-        input: &mut *input,
-        root,
-    }
-    .children(root, 0)?;
+    let mut import = Import { input, root };
+    import.children(root, 0)?;
     set_metadata(parent, name.as_ref(), &top)?;
 
     match Frame::read(input)? {
@@ -79,7 +77,7 @@ impl Import<'_> {
             special => rustix::fs::mknodat(parent, name, special, Mode::empty(), file.device)?,
         }
 
-        // Last: new entries would inherit a directory's ACL, and change its time.
+        // This comes last, because new entries would inherit a directory's ACL, and change its time.
         set_metadata(parent, name, file).map_err(|error| with_path(Path::new(name), error))
     }
 
@@ -113,10 +111,10 @@ impl Import<'_> {
     }
 }
 
-/// The entry has just been created with the type that `file` says.
+/// Gives an entry the metadata of `file`. The entry has just been created with that file's type.
 fn set_metadata(parent: &Directory, name: &OsStr, file: &File) -> io::Result<()> {
     let path = path_of(parent, name);
-    // First, because it clears the set-user-id bit and file capabilities.
+    // The owner comes first, because a change clears the set-user-id bit and file capabilities.
     lchown(&path, Some(file.owner), Some(file.group))?;
 
     for attribute in file
@@ -144,20 +142,7 @@ fn set_metadata(parent: &Directory, name: &OsStr, file: &File) -> io::Result<()>
         )?;
     }
 
-    let time = Timespec {
-        tv_sec: file.modified_s,
-        tv_nsec: file.modified_ns,
-    };
-    let times = Timestamps {
-        last_access: time,
-        last_modification: time,
-    };
-    Ok(rustix::fs::utimensat(
-        parent,
-        name,
-        &times,
-        AtFlags::SYMLINK_NOFOLLOW,
-    )?)
+    set_time(parent.as_fd(), name, (file.modified_s, file.modified_ns))
 }
 
 fn checked(name: &[u8]) -> io::Result<&OsStr> {
