@@ -1,6 +1,8 @@
 //! The steps that all requests share: authenticate, audit, wait for a seat, authorize, handle,
 //! encode the response.
 
+mod own_paths;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use futures::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use kontiki_auth::authentication::token::staleness;
-use kontiki_auth::authentication::user::{ANONYMOUS, AUTHENTICATED, is_in, node_name};
+use kontiki_auth::authentication::user::ANONYMOUS;
 use kontiki_auth::authentication::{Credentials, bearer_token};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
 use kontiki_connections::strangers::Account;
@@ -21,13 +23,13 @@ use kontiki_kinds::catalog::selector::FieldSelector;
 use kontiki_kinds::verbs::list::{Query as _, flag};
 use kontiki_schema::status::ApiError;
 
+use self::own_paths::OwnRequest;
 use super::audit::Trail;
 use super::gate::session::Session;
 use super::metrics::Labels;
 use super::negotiate::{self, Encoding};
 use super::route::{ResourcePath, Route, route, verb};
-use super::undo::Undoing;
-use super::{Call, HandlerResult, HttpServer, Peer, body, gzip, protobuf, respond, seats, yaml};
+use super::{Call, HandlerResult, HttpServer, Peer, gzip, protobuf, respond, seats, yaml};
 use crate::apiserver::fairness::Schema;
 use crate::join::client::messages;
 use crate::{clock, limits};
@@ -39,7 +41,7 @@ const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 /// The state of a request that outlives its handler, even one that fails or panics.
 pub(crate) struct Exchange {
-    /// Sent as `Audit-Id`.
+    /// The response carries this as `Audit-Id`.
     pub id: String,
     pub peer: Peer,
     pub audit: AuditAnnotations,
@@ -85,7 +87,7 @@ impl HttpServer {
             }
         };
 
-        // Audit first: it needs the body before it is converted or compressed.
+        // The audit comes first: it needs the body before it is converted or compressed.
         if let Some(trail) = exchange.trail.take() {
             response = trail.response(response, error.as_ref());
         }
@@ -103,7 +105,7 @@ impl HttpServer {
             response = gzip::compress(response).await;
         }
 
-        // hyper would send it over HTTP/2, where clients take that for an error of the protocol.
+        // hyper would send the body over HTTP/2, where clients take it for a protocol error.
         if method == Method::HEAD && error.is_some() {
             *response.body_mut() = Body::empty();
         }
@@ -143,7 +145,8 @@ impl HttpServer {
     }
 
     async fn dispatch(&self, request: Request<Body>, exchange: &Exchange) -> HandlerResult {
-        // Before authentication: another cluster's revocation would make a node stop its pods.
+        // This comes before authentication: another cluster's revocation would make a node stop its
+        // pods.
         self.inner.identity.check(request.headers())?;
 
         let received_us = clock::unix_us();
@@ -172,51 +175,18 @@ impl HttpServer {
             body = trail.request(&parts.headers, body);
         }
 
-        if let Some(what) = uri.path().strip_prefix(messages::PATH_PREFIX) {
-            if (what, &parts.method) == ("upgrade", &Method::POST) {
-                drop(parts.headers);
-                let answer = self.upgrades().answer(&user, &exchange.peer, body);
-                return answer.boxed().await;
-            }
-
+        if let Some(path) = uri.path().strip_prefix(messages::PATH_PREFIX) {
             // Anybody may ask to join, and could make us keep large headers while the body stalls.
             drop(parts.headers);
-            // Read the body before taking a seat. Otherwise clients that never finish their
-            // requests could block joins.
-            let body = body::receive(body, limits::LARGE_BODY_SIZE).await?;
-
-            if let (
-                "history" | "history/next" | "undo" | "undo/mistake" | "undo/step" | "status",
-                &Method::GET | &Method::POST,
-            ) = (what, &parts.method)
-            {
-                return self
-                    .own_api(what, &user, &attributes, &query, &body)
-                    .boxed()
-                    .await;
-            }
-
-            if (what, &parts.method) == ("volumes/copy", &Method::POST) {
-                let _seat = self.inner.seats.take(&user, &attributes).await?;
-                self.inner.gate.authorize(&user, &attributes).await?;
-                return self.copy_volume(&body).boxed().await;
-            }
-
-            // A certificate would outlive a token, or the right to impersonate.
-            if what == "renew" && exchange.certified_node() != node_name(&user) {
-                return Err(ApiError::unauthorized());
-            }
-
-            let _seat = self.inner.seats.take(&user, &attributes).await?;
-            let response = self
-                .inner
-                .joins
-                .kontiki_api(&parts.method, what, (&user, exchange.peer.address()), &body)
-                .await?;
-            if what == "renew" {
-                self.inner.gate.confirm_certificate(&exchange.peer).await?;
-            }
-            return Ok(response);
+            let request = OwnRequest {
+                method: &parts.method,
+                path,
+                query: &query,
+                user: &user,
+                attributes: &attributes,
+                exchange,
+            };
+            return self.serve_own(request, body).boxed().await;
         }
 
         let requests = &self.inner.requests;
@@ -260,39 +230,6 @@ impl HttpServer {
             Some(session) => answer.map(|response| session.attach(response)),
             None => answer,
         })
-    }
-
-    /// The paths of `kontiki history`, `undo` and `ui`. The first two authorize by the objects that
-    /// they read.
-    async fn own_api(
-        &self,
-        what: &str,
-        user: &User,
-        request: &Attributes<'_>,
-        query: &Vec<(String, String)>,
-        body: &[u8],
-    ) -> HandlerResult {
-        if what == "status" || !is_in(user, AUTHENTICATED) {
-            self.inner.gate.authorize(user, request).await?;
-        }
-
-        let seat = || self.inner.seats.take(user, request);
-        match (request.verb(), what) {
-            // A long poll takes no seat.
-            ("get", "history/next") => self.inner.history.next_change(query).await,
-            ("get", "history") => {
-                let _seat = seat().await?;
-                self.inner.history.history(user, query).await
-            }
-            ("get", "status") => {
-                let _seat = seat().await?;
-                self.inner.monitoring.overview().await
-            }
-            ("post", "undo") => Undoing::new(self, user, request).undo(body).await,
-            ("post", "undo/mistake") => Undoing::new(self, user, request).recovery(body).await,
-            ("post", "undo/step") => Undoing::new(self, user, request).step(body).await,
-            _ => Err(ApiError::method_not_allowed()),
-        }
     }
 
     /// Returns the effective user and the credentials. Starts the audit trail, also if
@@ -438,14 +375,14 @@ impl HttpServer {
     }
 }
 
-/// A client or a proxy may choose it, to find the request in the audit log.
+/// Returns the audit ID. A client or a proxy may choose it, to find the request in the audit log.
 fn audit_id(headers: &HeaderMap) -> String {
     let chosen = headers.get(AUDIT_ID).and_then(|id| id.to_str().ok());
     let chosen = chosen.filter(|id| (1..=limits::AUDIT_ID_SIZE_MAX).contains(&id.len()));
     chosen.map_or_else(clock::new_uid, str::to_owned)
 }
 
-/// The timeout of a request, from its parameter, such as `32s`.
+/// Reads the timeout of a request from its parameter, such as `32s`.
 pub(super) fn timeout(parameter: Option<&str>) -> Result<Duration, ApiError> {
     let Some(text) = parameter.filter(|text| !text.is_empty()) else {
         return Ok(limits::REQUEST_TIMEOUT_MAX);
