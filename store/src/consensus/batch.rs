@@ -34,7 +34,7 @@ pub(super) struct Applier<M> {
     pub(super) progress: watch::Sender<Progress>,
     pub(super) requests: Arc<Requests>,
     pub(super) metrics: Arc<ApplyMetrics>,
-    /// Apply time above which a command is logged.
+    /// A command that takes longer than this to apply is logged.
     pub(super) warn_apply: Duration,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Reached {
     pub(super) last: Option<LogId>,
     /// The encoded membership in force.
     pub(super) membership: Bytes,
-    /// The same decoded, if the batch changed it.
+    /// The decoded membership, if the batch has changed it.
     pub(super) changed: Option<StoredMembership>,
 }
 
@@ -137,6 +137,7 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
+    /// Writes the staged entries, and sends their replies.
     fn commit(&self, batch: Batch) -> Reached {
         let Batch {
             entries,
@@ -149,7 +150,7 @@ impl<M: StateMachine> Applier<M> {
             "a batch is committed only when all its entries are applied"
         );
 
-        // The encoding of `Mark`, without encoding the membership again.
+        // This is the encoding of `Mark`, made without encoding the membership again.
         let mut consensus = BytesMut::from(&codec::encode(&reached.last)[..]);
         consensus.extend_from_slice(&reached.membership);
         let index = LogIndex(reached.last.map_or(0, |id| id.index));

@@ -26,7 +26,7 @@ const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// The writer, owned by the Raft core.
+/// Writes the log. The Raft core owns it.
 pub struct LogStore {
     wal: Arc<Wal>,
     reader: LogReader,
@@ -35,9 +35,10 @@ pub struct LogStore {
     leads: bool,
 }
 
-/// Scheduler rounds until new entries are on their way to the followers: one for the replication
-/// tasks, one for the connections' writers. Only then does the leader write them to its own disk.
-/// Commits wait for the followers, and the WAL thread would compete with them for the CPU.
+/// How often the leader yields before it writes new entries to its own disk.
+///
+/// One round lets the replication tasks run, and one the connections' writers. The entries are then
+/// on their way. Commits wait for the followers, and the WAL thread would compete for the CPU.
 const YIELDS_BEFORE_WRITE: u32 = 2;
 
 /// Yields `left` times to all other ready tasks.
@@ -53,7 +54,7 @@ async fn yield_times(mut left: u32) {
     .await;
 }
 
-/// A reader; each replication stream and the state machine have their own.
+/// Reads the log. Each replication stream and the state machine have a reader of their own.
 #[derive(Clone)]
 pub struct LogReader {
     wal: WalReader,
@@ -246,12 +247,12 @@ impl RaftLogStorage<Types> for LogStore {
                 wal.wake();
             });
         } else {
-            self.wal.wake()
+            self.wal.wake();
         }
         Ok(())
     }
 
-    /// Piggybacked on the next write of the WAL thread, so that it costs no write of its own.
+    /// Adds the commit index to the WAL thread's next write, so that it costs no write of its own.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
             self.wal.commit(entry_id(&committed));

@@ -87,7 +87,7 @@ impl<S: Storage> RaftNetworkFactory<Types> for Network<S> {
 /// openraft's client for one member.
 pub(crate) struct Peer<S> {
     me: MemberId,
-    /// `Append` or `Heartbeat`.
+    /// Whether this client sends appends or heartbeats.
     kind: Kind,
     appends: Arc<Client>,
     control: Arc<Client>,
@@ -98,18 +98,19 @@ pub(crate) struct Peer<S> {
 }
 
 impl<S: Storage> Peer<S> {
-    /// The copy may be newer than Raft believes, which then only repeats some entries.
+    /// Sends a copy of the state. It may be newer than Raft believes, so that Raft repeats some
+    /// entries.
     async fn send_copy(&self, vote: Vote, storage: S) -> Result<SnapshotResponse, SendError> {
         // Raft tries several times a second for as long as the follower is down.
         self.bulk.ordered().await?;
 
-        let sent = async {
+        let sending = async {
             let (meta, dir) = self.copier.copy(storage).await?;
             let path = dir.path().to_owned();
             let _removed = RemovedElsewhere(Some(dir));
             send(&self.bulk, vote, meta, &path).await
         };
-        let sent = sent.await;
+        let sent = sending.await;
 
         if let Err(error @ (SendError::Peer(PeerError::Refused(_)) | SendError::Io(_))) = &sent {
             tracing::warn!(member = %self.bulk.member(), %error, "failed to send database snapshot");
@@ -143,7 +144,8 @@ impl<S: Storage> Peer<S> {
     }
 }
 
-/// A checkpoint may hold the last links to gigabytes, whose removal would stall the store's thread.
+/// Removes a checkpoint on another thread. It may hold the last links to gigabytes, whose removal
+/// would stall the store's thread.
 struct RemovedElsewhere(Option<CheckpointDir>);
 
 impl Drop for RemovedElsewhere {
@@ -202,7 +204,7 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
 
             let kind = self.kind;
             let send = move |request| {
-                // Sent here, to keep the order; the future only waits for the response.
+                // The request is sent here, to keep the order. The future only waits.
                 let call = connection.call(kind, wire::encode_append(request));
                 async move {
                     let call = call.map_err(|error| rpc_error(&error))?;
@@ -218,7 +220,7 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
             Ok::<_, RPCError<Types>>(pipeline(requests, send))
         };
 
-        // As part of the stream, because Raft can cancel only that.
+        // Connecting is a part of the stream, because Raft can cancel only the stream.
         let results: BoxStream<'s, AppendResult> =
             Box::pin(connected.try_flatten_stream().inspect_err(count_failure));
         Box::pin(futures::future::ready(Ok(results)))

@@ -107,12 +107,10 @@ impl Kv for Edge {
         let may = |auth: &AuthState, caller: &Caller| {
             auth.may_read(caller, &request.key, &request.range_end)
         };
-        let read = self.read_settled(
-            RequestKind::Range,
-            request.serializable,
-            self.read_as(&sender, may, read),
-        );
-        let (mut answer, turn) = read.await?;
+        let permitted_read = self.read_as(&sender, may, read);
+        let (mut answer, turn) = self
+            .read_settled(RequestKind::Range, request.serializable, permitted_read)
+            .await?;
 
         answer.header = self.complete(answer.header);
         Ok(respond(answer, turn))
@@ -141,10 +139,8 @@ impl Kv for Edge {
         self.check_size(request.encoded_len())?;
 
         let caller = self.caller(&sender).await?;
-        let mut answer = response!(
-            self.member.propose_as(&caller, Command::Put(request)).await,
-            Put
-        );
+        let command = Command::Put(request);
+        let mut answer = response!(self.member.propose_as(&caller, command).await, Put);
 
         answer.header = self.complete(answer.header);
         Ok(Response::new(answer))
@@ -210,12 +206,8 @@ impl Kv for Edge {
         let physical = request.physical;
 
         let caller = self.caller(&sender).await?;
-        let mut answer = response!(
-            self.member
-                .propose_as(&caller, Command::Compact(request))
-                .await,
-            Compact
-        );
+        let command = Command::Compact(request);
+        let mut answer = response!(self.member.propose_as(&caller, command).await, Compact);
 
         if physical {
             self.member.reader().compacted_physically(revision).await;

@@ -43,7 +43,7 @@ pub(crate) struct Stage {
     pub(crate) lease_changes: Vec<LeaseChange>,
     pub(crate) members_changed: bool,
     pub(crate) counts: Counts,
-    /// As of the last applied entry; decides whether the next one is permitted.
+    /// The users and roles as of the last applied entry. They decide whether the next is permitted.
     pub(crate) auth: Arc<AuthState>,
     pub(crate) token_changes: Vec<TokenChange>,
     /// Whether cluster-wide settings have changed.
@@ -231,16 +231,18 @@ impl<'a> Writer<'a> {
             Some(previous) if request.ignore_value => previous.value.clone(),
             _ => request.value.clone(),
         };
+        let old_lease = current.map_or(0, |version| version.lease);
         let lease = if request.ignore_lease {
-            current.map_or(0, |version| version.lease)
+            old_lease
         } else {
             request.lease
         };
-        let main = self.stage.revision + 1;
+
+        let revision = self.stage.revision + 1;
         let kv = KeyValue {
             key: request.key.clone(),
-            create_revision: current.map_or(main, |version| version.create_revision),
-            mod_revision: main,
+            create_revision: current.map_or(revision, |version| version.create_revision),
+            mod_revision: revision,
             version: current.map_or(1, |version| version.version + 1),
             value,
             lease,
@@ -249,8 +251,7 @@ impl<'a> Writer<'a> {
         self.stage.counts.puts += 1;
         self.stage.counts.put_bytes += (kv.key.len() + kv.value.len()) as u64;
 
-        let before = current.map_or(0, |version| version.lease);
-        self.move_lease(&kv.key, before, lease);
+        self.move_lease(&kv.key, old_lease, lease);
         self.record(Kind::Put, &kv, current.is_some(), previous.clone());
         pb::PutResponse {
             header: self.header(),
@@ -262,11 +263,13 @@ impl<'a> Writer<'a> {
         self.stage.counts.deletes += 1;
 
         let interval = Interval::of(&request.key, &request.range_end);
-        let bare = !(request.prev_kv || self.previous_wanted);
-        let kvs = self.with_view(|view| range::all(view, At::Newest, &interval, bare));
+        let is_bare = !(request.prev_kv || self.previous_wanted);
+        let kvs = self.with_view(|view| range::all(view, At::Newest, &interval, is_bare));
         let deleted = i64::try_from(kvs.len()).expect("fewer than 2^63 keys");
-        for kv in &kvs[..kvs.len() - usize::from(planted!(RangeDeleteKeepsLast) && kvs.len() > 1)] {
-            self.delete(kv, bare);
+
+        let spared = usize::from(planted!(RangeDeleteKeepsLast) && kvs.len() > 1);
+        for kv in &kvs[..kvs.len() - spared] {
+            self.delete(kv, is_bare);
         }
 
         let prev_kvs = if request.prev_kv { kvs } else { Vec::new() };
@@ -277,8 +280,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Deletes a live key; `bare` means that `current` lacks its value.
-    fn delete(&mut self, current: &KeyValue, bare: bool) {
+    /// Deletes a live key. `is_bare` means that `current` lacks its value.
+    fn delete(&mut self, current: &KeyValue, is_bare: bool) {
         let tombstone = KeyValue {
             key: current.key.clone(),
             mod_revision: self.stage.revision + 1,
@@ -289,7 +292,7 @@ impl<'a> Writer<'a> {
             Kind::Delete,
             &tombstone,
             true,
-            (!bare).then(|| current.clone()),
+            (!is_bare).then(|| current.clone()),
         );
     }
 

@@ -39,11 +39,18 @@ pub(super) struct Closed {
     pub(super) last_index: Option<u64>,
 }
 
-/// State that each segment header repeats, so that older segments can be deleted.
+/// The state that each segment header repeats, so that older segments can be deleted.
 #[derive(Clone, Default)]
 struct Carried {
     vote: Bytes,
     purged: Option<EntryId>,
+}
+
+/// Where an entry lies in its frame.
+struct Placed {
+    id: EntryId,
+    offset: usize,
+    length: usize,
 }
 
 pub(super) struct Writer {
@@ -52,21 +59,21 @@ pub(super) struct Writer {
     files: Files,
     active: Active,
     closed: VecDeque<Closed>,
-    /// As of the last written frame.
+    /// The carried state as of the last written frame.
     written: Carried,
-    /// As of the frame being built.
+    /// The carried state as of the frame being built.
     pending: Carried,
     /// The last commit index written.
     marked: Option<EntryId>,
-    /// Idle time after which the commit index is written.
+    /// The idle time after which the commit index is written.
     pause: Duration,
     /// The synced end of the active segment.
     synced: u64,
-    /// State of the nonce generator, seeded randomly.
+    /// The state of the nonce generator, seeded randomly.
     nonces: u64,
     builder: FrameBuilder,
-    /// The entries of the frame being built, each with its offset and length in the frame.
-    placed: Vec<(EntryId, usize, usize)>,
+    /// The entries of the frame being built.
+    placed: Vec<Placed>,
     done: Vec<Done>,
 }
 
@@ -178,8 +185,8 @@ impl Writer {
         Next::Wait((!self.is_marked()).then_some(self.pause))
     }
 
-    /// Newest first: Raft tracks only the highest completed index, so each later, older report is a
-    /// cheap no-op.
+    /// Reports the finished jobs, the newest first. Raft tracks only the highest completed index,
+    /// so the older reports cost next to nothing.
     fn report(&mut self) {
         while let Some(done) = self.done.pop() {
             done();
@@ -199,6 +206,7 @@ impl Writer {
         }
     }
 
+    /// Adds the commit index to the frame if it has advanced, and returns whether it has.
     fn add_commit(&mut self) -> bool {
         let committed = self.shared.tail.lock().committed();
         let advanced = committed > self.marked;
@@ -215,7 +223,7 @@ impl Writer {
                 for entry in entries {
                     let id = entry.id;
                     let (offset, length) = self.builder.push(&Record::Entry(entry));
-                    self.placed.push((id, offset, length));
+                    self.placed.push(Placed { id, offset, length });
                     if self.builder.length() > LOG_FRAME_BYTES_MAX {
                         self.commit();
                     }
@@ -245,7 +253,7 @@ impl Writer {
             self.add_commit();
             self.write(self.options.fsync && !planted!(LogNotSynced));
             self.retire();
-            // Early enough for the spare to be ready when this segment is full.
+            // This is early enough for the spare to be ready when this segment is full.
             if self.active.end > self.active.size / 2 {
                 self.files.prepare();
             }
@@ -313,17 +321,17 @@ impl Writer {
         self.written = self.pending.clone();
     }
 
-    fn publish_positions(&mut self, length: u64) {
+    fn publish_positions(&mut self, frame_length: u64) {
         let base = self.active.end as usize;
         let mut tail = self.shared.tail.lock();
-        for (id, offset, length) in self.placed.drain(..) {
+        for Placed { id, offset, length } in self.placed.drain(..) {
             tail.written(id, position(self.active.sequence, base + offset, length));
             self.active.last_index = self.active.last_index.max(Some(id.index));
         }
         tail.evict();
         drop(tail);
 
-        self.active.end += length;
+        self.active.end += frame_length;
         self.builder.clear();
     }
 
@@ -373,12 +381,9 @@ impl Writer {
             return;
         };
 
-        while self
-            .closed
-            .front()
-            .is_some_and(|closed| closed.last_index.is_none_or(|last| last <= purged.index))
-        {
-            let closed = self.closed.pop_front().expect("checked above");
+        let is_purged =
+            |closed: &mut Closed| closed.last_index.is_none_or(|last| last <= purged.index);
+        while let Some(closed) = self.closed.pop_front_if(is_purged) {
             let file = self
                 .shared
                 .segments
@@ -413,7 +418,7 @@ fn create(
     })
 }
 
-/// Nonces must be unique per use of a file, not unpredictable.
+/// Advances the generator. Nonces must differ for each use of a file, but may be predictable.
 fn next_nonce(state: &mut u64) -> u64 {
     *state = state
         .wrapping_mul(6_364_136_223_846_793_005)
@@ -421,8 +426,8 @@ fn next_nonce(state: &mut u64) -> u64 {
     *state ^ (*state >> 29)
 }
 
-/// After a failed write or sync the kernel may have dropped the data and cleared the error.
-/// Continuing could acknowledge a write that is not on disk.
+/// Ends the process. After a failed write or sync, the kernel may have dropped the data and cleared
+/// the error. Continuing could acknowledge a write that is not on disk.
 fn die(options: &WalOptions, what: &str, error: &io::Error) -> ! {
     exit_if_full(error, &options.dir, "the log");
     let dir = options.dir.display();

@@ -13,9 +13,9 @@ use crate::mvcc::record::Kind;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// Includes `prev_kv` if it was read when the change was applied.
+    /// The event has its `prev_kv` if that was read when the change was applied.
     pub event: Event,
-    /// There is a previous version, but its value must be read from disk.
+    /// Whether there is a previous version whose value must be read from disk.
     pub previous_on_disk: bool,
 }
 
@@ -145,12 +145,12 @@ impl Ring {
         }
     }
 
-    /// The newest revision, even if the ring is empty.
+    /// Returns the newest revision, even if the ring is empty.
     pub fn revision(&self) -> i64 {
         self.next - 1
     }
 
-    /// The oldest revision in the ring; the next one if it is empty.
+    /// Returns the oldest revision in the ring, or the next revision if the ring is empty.
     pub fn first(&self) -> i64 {
         self.blocks
             .front()

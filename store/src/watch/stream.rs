@@ -26,7 +26,7 @@ use crate::metrics::Carries;
 use crate::mvcc::cost::{Budget, Heavy};
 use crate::mvcc::interval::Interval;
 
-/// Creates watch streams. Cheap to clone.
+/// Creates watch streams. It is cheap to clone.
 #[derive(Clone)]
 pub struct WatchHub {
     hub: Arc<Hub>,
@@ -53,7 +53,7 @@ impl Default for WatchStreamOptions {
 pub struct WatchStream {
     hub: Arc<Hub>,
     options: WatchStreamOptions,
-    /// Boxed to keep the tree's nodes small, which speeds up lookups.
+    /// The watchers are boxed to keep the tree's nodes small, which speeds up lookups.
     watchers: BTreeMap<i64, Box<Watcher>>,
     /// The next id for a watcher without one.
     next_id: i64,
@@ -67,11 +67,11 @@ pub struct WatchStream {
     shared: Option<SharedEvents>,
     /// Responses returned by [`WatchStream::next`] but not reported as sent, for the metrics.
     sending: Vec<Carries>,
-    /// Started when the first of them was built.
+    /// The time since the first of the responses in `sending` was built.
     since: Option<Stopwatch>,
     /// Progress requests waiting until all watchers are served.
     progress_requests: usize,
-    /// Set once a watcher has asked for progress notifications.
+    /// The timer of progress notifications, once a watcher has asked for them.
     ticks: Option<Ticks>,
 }
 
@@ -80,12 +80,31 @@ enum Served {
     /// The shared events, at this revision.
     Shared(i64),
     Events(Vec<Event>, i64),
-    /// Its next revision has been compacted, up to this floor.
+    /// The watcher's next revision has been compacted, up to this floor.
     Compacted(i64),
     /// No events yet; more revisions may remain to be searched.
     Nothing,
-    /// Its next response exceeds the budget.
+    /// The watcher's next response exceeds the budget.
     Heavy,
+}
+
+/// Why a watcher is not created.
+#[derive(Clone, Copy)]
+enum Refusal {
+    NegativeRevision,
+    EmptyRange,
+    DuplicateId,
+}
+
+impl Refusal {
+    /// Returns etcd's text, which clients compare.
+    fn reason(self) -> &'static str {
+        match self {
+            Self::NegativeRevision => "etcdserver: mvcc: required revision has been compacted",
+            Self::EmptyRange => "mvcc: watcher range is empty",
+            Self::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream",
+        }
+    }
 }
 
 const UNLIMITED: &str = "nothing is too heavy without a budget";
@@ -130,9 +149,7 @@ impl WatchStream {
     pub fn create(&mut self, request: pb::WatchCreateRequest) {
         let floor = self.hub.source.index().read().floor();
         match self.accept(&request) {
-            Err(reason) => self
-                .replies
-                .push_back(response::refused(self.hub.revision(), reason)),
+            Err(refusal) => self.refuse(refusal.reason()),
             Ok((watch_id, _)) if (1..floor).contains(&request.start_revision) => {
                 self.replies
                     .push_back(response::created(self.hub.revision(), watch_id));
@@ -182,13 +199,13 @@ impl WatchStream {
         }
     }
 
-    /// The next response. Cancel-safe. Only the revision is set in its header.
+    /// Waits for the next response, whose header has only the revision. This is cancel-safe.
     pub async fn next(&mut self) -> Outgoing {
         self.next_within(None).await.expect(UNLIMITED)
     }
 
-    /// [`WatchStream::next`], unless building the response would exceed `budget`; it is then still
-    /// next.
+    /// Works like [`WatchStream::next`], but fails if building the response would exceed `budget`.
+    /// The response is then kept for the next call.
     pub(crate) async fn next_within(&mut self, budget: Option<Budget>) -> Result<Outgoing, Heavy> {
         loop {
             // Checked first, so that busy watchers cannot starve the progress notifications of idle
@@ -220,14 +237,14 @@ impl WatchStream {
         }
     }
 
-    /// A response, if one is available without waiting. May return `None` while watchers are still
-    /// queued.
+    /// Returns a response if one is available without waiting. It may return `None` while watchers
+    /// are still queued.
     pub fn ready(&mut self) -> Option<Outgoing> {
         self.ready_within(None).expect(UNLIMITED)
     }
 
-    /// [`WatchStream::ready`], unless building the response would exceed `budget`; it is then still
-    /// next.
+    /// Works like [`WatchStream::ready`], but fails if building the response would exceed `budget`.
+    /// The response is then kept for the next call.
     pub(crate) fn ready_within(
         &mut self,
         budget: Option<Budget>,
@@ -305,22 +322,18 @@ impl WatchStream {
             let (outgoing, count) = match serve(&self.hub, watcher, &mut self.shared, budget) {
                 Served::Shared(revision) => {
                     let shared = self.shared.as_ref().expect("set by `serve`");
-                    (
-                        Outgoing::Shared {
-                            revision,
-                            watch_id,
-                            events: shared.events.clone(),
-                        },
-                        shared.count,
-                    )
+                    let outgoing = Outgoing::Shared {
+                        revision,
+                        watch_id,
+                        events: shared.events.clone(),
+                    };
+                    (outgoing, shared.count)
                 }
                 Served::Events(events, revision) => {
                     let count = events.len();
                     let fragment = watcher.fragment;
-                    (
-                        self.respond(watch_id, revision, events, fragment).into(),
-                        count,
-                    )
+                    let response = self.respond(watch_id, revision, events, fragment);
+                    (response.into(), count)
                 }
                 Served::Compacted(floor) => (self.end_compacted(watch_id, floor).into(), 0),
                 Served::Nothing => continue,
@@ -355,12 +368,10 @@ impl WatchStream {
         self.batch.is_empty() && self.signal.queue.lock().is_empty()
     }
 
-    fn accept(
-        &mut self,
-        request: &pb::WatchCreateRequest,
-    ) -> Result<(i64, Interval), &'static str> {
+    /// Checks a create request, and returns the id and the keys of its watcher.
+    fn accept(&mut self, request: &pb::WatchCreateRequest) -> Result<(i64, Interval), Refusal> {
         if request.start_revision < 0 {
-            return Err("etcdserver: mvcc: required revision has been compacted");
+            return Err(Refusal::NegativeRevision);
         }
 
         // No key is empty, so this is the smallest.
@@ -373,7 +384,7 @@ impl WatchStream {
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let interval = Interval::of(&own(&key), &own(&request.range_end));
         if interval.is_empty() {
-            return Err("mvcc: watcher range is empty");
+            return Err(Refusal::EmptyRange);
         }
 
         let watch_id = request.watch_id;
@@ -387,7 +398,7 @@ impl WatchStream {
         }
 
         if self.watchers.contains_key(&watch_id) {
-            return Err("mvcc: duplicate watch ID provided on the WatchStream");
+            return Err(Refusal::DuplicateId);
         }
         Ok((watch_id, interval))
     }
@@ -481,7 +492,7 @@ impl WatchStream {
 
     /// Queues progress notifications for idle, synced watchers that asked for them.
     fn tick(&mut self) {
-        let watch = Stopwatch::start();
+        let stopwatch = Stopwatch::start();
         let revision = self.hub.revision();
         for (watch_id, watcher) in &mut self.watchers {
             let served = mem::take(&mut watcher.served_since_tick);
@@ -497,7 +508,7 @@ impl WatchStream {
             .metrics()
             .watch
             .progress_s
-            .observe(watch.elapsed().as_secs_f64());
+            .observe(stopwatch.elapsed().as_secs_f64());
     }
 }
 

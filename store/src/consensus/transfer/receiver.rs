@@ -18,9 +18,10 @@ use crate::metrics::SnapshotMetrics;
 /// Receives one snapshot at a time.
 pub struct Receiver {
     checkpoints: Checkpoints,
-    /// With its sender. The lock also guards [`Checkpoints::partial`].
+    /// The snapshot in transit, and the member that sends it. The lock also guards
+    /// [`Checkpoints::partial`].
     incoming: Mutex<Option<(MemberId, Incoming)>>,
-    /// Since the last [`Receiver::expire`].
+    /// Whether a message has arrived since the last [`Receiver::expire`].
     was_used: AtomicBool,
     pub(super) metrics: SnapshotMetrics,
 }

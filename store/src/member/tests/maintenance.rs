@@ -75,6 +75,7 @@ fn a_full_store_rejects_puts_until_space_is_freed_and_the_alarm_disarmed() {
         cluster.maintenance = quota(13 * 4096);
         cluster.start_member(MemberId(1)).await;
         let member = cluster.members[&MemberId(1)].clone();
+
         let mut puts = 0;
         let refused = loop {
             match within(member.propose(big("k"))).await {
@@ -82,6 +83,7 @@ fn a_full_store_rejects_puts_until_space_is_freed_and_the_alarm_disarmed() {
                 Err(error) => break error,
             }
         };
+
         assert_eq!(refused, StoreError::NoSpace);
         assert!((8..13).contains(&puts), "{puts}");
         assert_eq!(member.alarms().len(), 1);
@@ -102,6 +104,8 @@ fn a_full_store_rejects_puts_until_space_is_freed_and_the_alarm_disarmed() {
         });
         within(member.propose(delete)).await.unwrap();
         assert!(member.reader().size().total > 40_000);
+
+        // Compaction frees the space, but the alarm stays.
         let revision = member.reader().revision();
         let compact = Command::Compact(pb::CompactionRequest {
             revision: revision.0,
@@ -128,6 +132,7 @@ fn a_full_store_rejects_puts_until_space_is_freed_and_the_alarm_disarmed() {
             within(member.propose(put("small", "v"))).await,
             Err(StoreError::NoSpace)
         );
+
         let lowered = answered(&member, alarm(AlarmAction::Deactivate, 0, AlarmType::None)).await;
         assert_eq!(lowered, [(1, AlarmType::Nospace)]);
         within(member.propose(put("small", "v"))).await.unwrap();
@@ -397,6 +402,7 @@ fn a_member_that_differs_is_quarantined_and_rebuilt() {
             Some("wrong"),
             "not detected yet"
         );
+
         let leader = cluster.members[&cluster.leader().await].clone();
         // The member may not be reachable at first.
         until(async || {
