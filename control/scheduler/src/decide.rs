@@ -107,8 +107,8 @@ pub(crate) fn select(incoming: &mut Incoming<'_>, tie: &mut dyn FnMut(usize) -> 
     }
 }
 
-/// The node that the pod's affinity requires by name, as that of a DaemonSet does. Searching for it
-/// would read all nodes.
+/// Returns the node that the pod's affinity requires by name, as a DaemonSet's pods do. A search for
+/// that node would read all nodes.
 fn only_node(pod: &Pod) -> Option<&str> {
     let affinity = pod
         .spec
@@ -174,7 +174,8 @@ fn greatest_divisor(a: usize, b: usize) -> usize {
     }
 }
 
-/// `0/3 nodes are available: 1 node(s) were unschedulable, 2 Insufficient cpu.`
+/// Sums up the refusals, as in `0/3 nodes are available: 1 node(s) were unschedulable, 2
+/// Insufficient cpu.`
 pub(super) fn message(nodes: usize, refusals: &BTreeMap<Cow<'static, str>, usize>) -> String {
     let mut reasons: Vec<String> = refusals
         .iter()

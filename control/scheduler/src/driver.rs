@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use http::Method;
 use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
+use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::{Action, Failure};
 use kontiki_informers::cache::ObjectCache;
 use kontiki_informers::clock::Clock;
@@ -54,7 +55,7 @@ enum Done {
     Bound {
         pod: Arc<Pod>,
         node: String,
-        /// Only for a pod with devices.
+        /// Only the binding of a pod with devices has an epoch.
         epoch: Option<Epoch>,
         result: Result<(), Failure>,
     },
@@ -129,7 +130,7 @@ impl Driver {
         shutdown: CancellationToken,
     ) {
         loop {
-            let more = self.decide();
+            let has_more = self.decide();
             metrics::set_pending(self.queue.pending());
 
             // While nothing can be decided, a timer that is due would fire again and again.
@@ -141,7 +142,7 @@ impl Driver {
             let timer = pin!(async {
                 match timer {
                     // Handle pending events before the next decisions.
-                    _ if more => tokio::task::yield_now().await,
+                    _ if has_more => tokio::task::yield_now().await,
                     Some(at) => tokio::time::sleep_until(at).await,
                     None => std::future::pending().await,
                 }
@@ -281,7 +282,7 @@ impl Driver {
                 self.record_volume(&Resource::PERSISTENT_VOLUME_CLAIM, claim);
                 self.queue.again(&pod.key());
             }
-            // It may have been created since.
+            // The claim may have been created since.
             None if self.view.storage.missing_claim(pod).is_none() => self.queue.again(&pod.key()),
             None => self.mark_unschedulable(pod, UNSCHEDULABLE, message, cycle),
         }
@@ -377,17 +378,18 @@ impl Driver {
     }
 
     fn bind_when_complete(&mut self, pod: Arc<Pod>, node: String) {
-        let found = self.view.node(&node);
-        let progress = found.map(|found| {
-            (
-                self.view.storage.progress(&pod, found),
-                self.device_progress(&pod, found),
-            )
-        });
-        match progress {
-            Some((Progress::Bound, Progress::Bound)) => self.bind(pod, node),
-            None | Some((Progress::Undone, _) | (_, Progress::Undone)) => self.retry(&pod),
-            Some(_) => drop(self.waiting.insert(pod.key(), (pod, node))),
+        let Some(found) = self.view.node(&node) else {
+            return self.retry(&pod);
+        };
+
+        let volumes = self.view.storage.progress(&pod, found);
+        let devices = self.device_progress(&pod, found);
+        match (volumes, devices) {
+            (Progress::Bound, Progress::Bound) => self.bind(pod, node),
+            (Progress::Undone, _) | (_, Progress::Undone) => self.retry(&pod),
+            _ => {
+                self.waiting.insert(pod.key(), (pod, node));
+            }
         }
     }
 
@@ -418,13 +420,30 @@ impl Driver {
             let body = json!({
                 "apiVersion": "v1",
                 "kind": "Binding",
-                "metadata": {"name": pod.name(), "namespace": pod.namespace(), "uid": pod.uid(), "annotations": annotations},
+                "metadata": {
+                    "name": pod.name(),
+                    "namespace": pod.namespace(),
+                    "uid": pod.uid(),
+                    "annotations": annotations,
+                },
                 "target": {"apiVersion": "v1", "kind": "Node", "name": node},
             });
-            let result = send(&client, Method::POST, &path, Some(&body), JSON).await.map(|_| ());
-            let outcome = if result.is_ok() { Outcome::Scheduled } else { Outcome::Error };
+            let result = send(&client, Method::POST, &path, Some(&body), JSON)
+                .await
+                .map(|_| ());
+
+            let outcome = if result.is_ok() {
+                Outcome::Scheduled
+            } else {
+                Outcome::Error
+            };
             metrics::attempted(&pod, attempt, outcome, clock.now());
-            Done::Bound { pod, node, epoch, result }
+            Done::Bound {
+                pod,
+                node,
+                epoch,
+                result,
+            }
         });
     }
 
@@ -494,7 +513,7 @@ impl Driver {
                 if self.view.forget_nomination(&pod.key()) {
                     self.queue.cluster_changed(now);
                 }
-                // Its claims are the obstacle, so a change of nodes or other pods cannot help.
+                // If the pod's claims are the obstacle, a change of nodes or other pods cannot help.
                 if self.view.storage.of_pod(pod, |_| false).is_err()
                     || self.device_obstacle(pod).is_some()
                 {
@@ -506,12 +525,23 @@ impl Driver {
         }
 
         self.record_event(pod, true, "FailedScheduling", message.clone());
+        self.report_pending(pod, reason, message, nominated, now);
+    }
 
-        // An unchanged condition is not written again.
-        let known = pods::condition(pod, "PodScheduled");
-        let is_known = known
-            .is_some_and(|c| c.status == "False" && c.message.as_ref() == Some(&message))
-            && known.is_some_and(|c| c.observed_generation == pod.metadata.generation);
+    /// Writes the condition `PodScheduled` and the nominated node, unless the pod has both already.
+    fn report_pending(
+        &mut self,
+        pod: &Arc<Pod>,
+        reason: &str,
+        message: String,
+        nominated: Option<String>,
+        now: Timestamp,
+    ) {
+        let is_known = pods::condition(pod, "PodScheduled").is_some_and(|known| {
+            known.status == "False"
+                && known.message.as_ref() == Some(&message)
+                && known.observed_generation == pod.metadata.generation
+        });
         if is_known && nominated.as_deref() == nominated_node(pod) {
             return;
         }
@@ -567,7 +597,7 @@ impl Driver {
     }
 }
 
-/// With the binding's preconditions in the query.
+/// Returns the path of the pod's binding, with the binding's preconditions in the query.
 fn binding_path(pod: &Pod, epoch: Option<Epoch>) -> String {
     let path = format!("{}/binding", object::target(&Resource::POD, pod).path());
     let path = epoch.map(|epoch| epoch.guard(&path)).unwrap_or(path);
@@ -579,7 +609,8 @@ fn binding_path(pod: &Pod, epoch: Option<Epoch>) -> String {
     format!("{path}{separator}{REQUIRE_CLAIMS}=true")
 }
 
-/// A pod that loses its first claim to another pod must not go on to win the second.
+/// Stops at the first write that fails: a pod that loses its first claim to another pod must not go
+/// on to win the second.
 async fn execute_in_order(
     client: &Client,
     writes: Vec<Action>,

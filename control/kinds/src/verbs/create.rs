@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{check_type, drop_absent, prune_applied};
 use crate::catalog::{Context, Kind, metadata};
 
-/// State of a new object's namespace.
+/// The state of a new object's namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NamespaceState {
     Missing,
@@ -39,7 +39,8 @@ pub fn create(
     finish_create(kind, prepare_create(kind, namespace, object, ctx)?, ctx)
 }
 
-/// Upstream leaves this to its storage, so it comes after admission.
+/// Checks that a new object has no resource version. Upstream leaves this check to its storage, so
+/// the error comes after those of admission.
 ///
 /// # Errors
 /// 500, like all errors of that storage, if a new object has a resource version.
@@ -58,7 +59,7 @@ pub fn check_unversioned(body: &Value) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The first half of a create: metadata and defaults.
+/// Does the first half of a create: it sets metadata and defaults.
 ///
 /// # Errors
 /// 400 for a body that does not fit its path.
@@ -75,8 +76,8 @@ pub fn prepare_create(
     Ok(object)
 }
 
-/// The second half: defaults for what admission has added, the fields that only the server sets,
-/// and validation.
+/// Does the second half of a create. It sets defaults for what admission has added, sets the fields
+/// that only the server may, and validates.
 ///
 /// # Errors
 /// 422 for an invalid object.

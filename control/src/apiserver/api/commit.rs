@@ -125,7 +125,8 @@ impl Api {
         Ok(outcome)
     }
 
-    /// The fence of a write that competes with others. Otherwise the object is ready to be stored.
+    /// Returns the fence of a write that competes with others. Without a fence, the object is ready
+    /// to be stored.
     fn fence(&self, commit: &Commit<'_>, object: &mut Value) -> Option<&Fence> {
         let write = commit.write;
         let strategy = &write.kind.strategy;
@@ -151,33 +152,42 @@ impl Api {
             };
         }
 
-        // An update that claims nothing new takes nothing from anybody: it commits only while the
-        // old object holds all that.
-        if !is_limited && let Some(old) = write.old {
-            let mut allocated = object.clone();
-            let mut held = strategy.claims(old);
-            held.sort_unstable();
-            let none = &Claims::default();
-            let nothing = Taken {
-                stored: none,
-                pending: none,
-                own: None,
-            };
-
-            if self
-                .allocate(commit, &mut allocated, nothing, self.cluster_ips(write))
-                .is_ok()
-                && strategy
-                    .claims(&allocated)
-                    .iter()
-                    .all(|claim| held.binary_search(claim).is_ok())
-            {
-                *object = allocated;
-                return None;
-            }
+        if !is_limited && let Some(allocated) = self.allocate_within_old(commit, object) {
+            *object = allocated;
+            return None;
         }
 
         Some(of(""))
+    }
+
+    /// Returns an updated object with its allocations, if the old object holds all of them.
+    ///
+    /// Such an update takes nothing from anybody, since it commits only while the old object is
+    /// current.
+    fn allocate_within_old(&self, commit: &Commit<'_>, object: &Value) -> Option<Value> {
+        let write = commit.write;
+        let strategy = &write.kind.strategy;
+        let mut held = strategy.claims(write.old?);
+        held.sort_unstable();
+
+        let no_claims = &Claims::default();
+        let nothing_taken = Taken {
+            stored: no_claims,
+            pending: no_claims,
+            own: None,
+        };
+        let mut allocated = object.clone();
+        self.allocate(
+            commit,
+            &mut allocated,
+            nothing_taken,
+            self.cluster_ips(write),
+        )
+        .ok()?;
+
+        let wanted = strategy.claims(&allocated);
+        let is_held = wanted.iter().all(|claim| held.binary_search(claim).is_ok());
+        is_held.then_some(allocated)
     }
 
     async fn store(&self, commit: &Commit<'_>, object: &Value) -> Result<Outcome, ApiError> {
@@ -228,7 +238,7 @@ impl Api {
             if let Some(outcome) = self.attempt(commit, &object, Some(held), false).await? {
                 return Ok((object, outcome));
             }
-            // Before leading: a leader waits for all followers of the last round.
+            // This must end before leading: a leader waits for all followers of the last round.
             drop(in_flight);
             turn = fence.enter().await;
             is_retry = true;
@@ -248,7 +258,7 @@ impl Api {
             let revision = cache.revision();
 
             let object = match self.decide(commit, requested, &cache, &mut round.reserved) {
-                // Its ServiceCIDR may have just been created.
+                // The object's ServiceCIDR may have just been created.
                 Err(_) if follows_cidrs(commit.write) => {
                     self.refresh_ranges(latest).await?;
                     self.decide(commit, requested, &cache, &mut round.reserved)?
@@ -324,7 +334,7 @@ impl Api {
         Ok(object)
     }
 
-    /// Reads no cache, because the caller may hold the lock of one.
+    /// Allocates addresses and ports. It reads no cache, because the caller may hold a cache's lock.
     fn allocate(
         &self,
         commit: &Commit<'_>,
@@ -339,7 +349,7 @@ impl Api {
         }
     }
 
-    /// One transaction. `None` if the fence, the encryption keys or one of the
+    /// Tries one transaction. Returns `None` if the fence, the encryption keys or one of the
     /// [preconditions](super::preconditions) have changed.
     async fn attempt(
         &self,

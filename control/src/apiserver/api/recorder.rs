@@ -24,7 +24,7 @@ use crate::{clock, limits};
 
 #[derive(Debug)]
 pub(super) struct Recorder {
-    /// Of each pool, in bytes. 0 keeps no history.
+    /// The most bytes that each pool may hold. With 0, no history is kept.
     pub budget: usize,
     retention: Duration,
     /// What this server has added to each pool since it last trimmed it.
@@ -70,7 +70,7 @@ impl Journal {
         mut transaction: Transaction<'_>,
     ) -> Result<Written, ApiError> {
         let record = self.record(&transaction).await;
-        let own = transaction.preconditions.len();
+        let without_record = transaction.preconditions.len();
         transaction.preconditions.extend(record);
 
         let Transaction {
@@ -97,14 +97,17 @@ impl Journal {
 
         // The history must never be the reason that a write fails for its size.
         Ok(match write(&preconditions).await {
-            Err(failure) if preconditions.len() > own && is_for_size(&failure, value.is_none()) => {
-                write(&preconditions[..own]).await?
+            Err(failure)
+                if preconditions.len() > without_record
+                    && is_for_size(&failure, value.is_none()) =>
+            {
+                write(&preconditions[..without_record]).await?
             }
             written => written?,
         })
     }
 
-    /// What stores the record, if the write gets one.
+    /// Returns the additions to the transaction that store the record, if the write gets one.
     async fn record(&self, transaction: &Transaction<'_>) -> Vec<Precondition> {
         let recorder = &self.recorder;
         let key = transaction.key;
@@ -137,16 +140,16 @@ impl Journal {
         };
         let pool = Pool::of(key.kind, object);
         let size = plain.len();
-        let path = RecordKey {
+        let record_key = RecordKey {
             pool,
             unix_us,
             size,
             is_automatic: write.is_automatic(),
             subject,
-        }
-        .encode();
+        };
+        let path = record_key.encode();
 
-        // Only a deletion gets this far without the key.
+        // Only a deletion gets this far without the encryption key.
         let Ok((value, fence)) = self
             .storage
             .encryption()
@@ -170,12 +173,12 @@ impl Journal {
             .collect()
     }
 
-    /// Keeps the history within its age and size. Every server does, since only it knows how much
-    /// it has added.
+    /// Keeps the history within its age and size. Every server trims, since only that server knows
+    /// how much it has added.
     pub(crate) async fn trim_history(self: Arc<Self>, shutdown: CancellationToken) {
         let recorder = &self.recorder;
         let work = async {
-            // Waits first: a machine that has just started may not know the time yet.
+            // It waits first: a machine that has just started may not know the time yet.
             let mut deadline = Box::pin(tokio::time::sleep(limits::RECORDS_TRIM_INTERVAL));
             loop {
                 let is_time = tokio::select! {
@@ -218,8 +221,8 @@ fn is_for_size(failure: &StoreFailure, deletes: bool) -> bool {
     matches!(failure, StoreFailure::TooLarge(_)) || (deletes && *failure == StoreFailure::NoSpace)
 }
 
-/// The record's content, and the newest state of the object. `None` if the history leaves the write
-/// out.
+/// Returns the record's content and the newest state of the object, or `None` if the history leaves
+/// the write out.
 fn describe<'a>(transaction: &Transaction<'a>, unix_us: u64) -> Option<(Write, &'a Value)> {
     let Transaction {
         key, options, old, ..
@@ -295,7 +298,7 @@ fn provenance(transaction: &Transaction<'_>) -> Provenance {
     provenance
 }
 
-/// Without those of the status, which the history leaves out.
+/// Returns the entries of `managedFields`, except those of the status, which the history omits.
 fn managers(object: &Value) -> impl Iterator<Item = &Value> {
     let entries = typed::metadata(object).managed_fields().iter();
     entries

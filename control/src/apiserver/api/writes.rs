@@ -30,16 +30,16 @@ use crate::{clock, limits};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WriteOptions {
     pub user: User,
-    /// Recorded in managedFields.
+    /// The name under which managedFields records the write.
     pub manager: String,
-    /// The written object comes from [`apply::apply`], which has recorded its manager.
+    /// Whether the object comes from [`apply::apply`], which has recorded its manager.
     pub is_apply: bool,
-    /// The request's verb is `patch`, as is that of an apply.
+    /// Whether the request's verb is `patch`, which includes an apply.
     pub is_patch: bool,
     pub restoration: Option<Restoration>,
-    /// Empty for the object itself.
+    /// The subresource is empty for a write of the object itself.
     pub subresource: String,
-    /// Decide, but do not store.
+    /// Whether the write is only decided, and not stored.
     pub dry_run: bool,
     /// See [`kontiki_controllers::io::JOB_VERSION`].
     pub job_version: Option<i64>,
@@ -47,16 +47,15 @@ pub(crate) struct WriteOptions {
     pub allocator_epoch: Option<i64>,
     /// See [`kontiki_scheduler::REQUIRE_CLAIMS`].
     pub requires_claims: bool,
-    /// What the query says besides, for policies and webhooks: `fieldManager` and
-    /// `fieldValidation`.
+    /// The query's `fieldManager` and `fieldValidation`, which policies and webhooks see.
     pub given: Value,
-    /// Policies and webhooks have already seen the request: see `Admission::admit`.
+    /// Whether policies and webhooks have already seen the request. See `Admission::admit`.
     pub is_admitted: bool,
-    /// The request names no object: it has only a `generateName`, or deletes a collection.
+    /// Whether the request names no object: it has only a `generateName`, or deletes a collection.
     pub is_unnamed: bool,
     /// When the request arrived, as Unix time.
     pub received_us: Option<u64>,
-    /// When it times out, likewise.
+    /// When the request times out, as Unix time.
     pub deadline_us: Option<u64>,
     pub warnings: Warnings,
     pub audit: AuditAnnotations,
@@ -127,12 +126,12 @@ impl WriteOptions {
 
 type Edit<'a> = &'a (dyn Fn(&Value, &Context, &dyn Versions) -> Result<Value, ApiError> + Sync);
 
-/// Result of a deletion.
+/// The result of a deletion.
 #[derive(Debug)]
 pub(crate) enum Removed {
-    /// The object's last state.
+    /// The object is gone, and this was its last state.
     Deleted(Value),
-    /// Kept for now by finalizers or a grace period.
+    /// Finalizers or a grace period keep the object for now.
     Marked(Value),
 }
 
@@ -145,9 +144,9 @@ impl Api {
         body: Value,
         options: &WriteOptions,
     ) -> Result<Value, ApiError> {
-        let generated = typed::metadata(&body).name().is_empty()
+        let is_generated = typed::metadata(&body).name().is_empty()
             && !typed::metadata(&body).generate_name().is_empty();
-        if !generated {
+        if !is_generated {
             return self.create_once(kind, namespace, body, options).await;
         }
 
@@ -188,7 +187,7 @@ impl Api {
         {
             ctx.uid.clone_from(uid);
         }
-        // Checked while the body is at hand, but reported after the errors of admission.
+        // This is checked while the body is at hand, but reported after the errors of admission.
         let unversioned = verbs::check_unversioned(&body);
         let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
         merge_owners(&mut object, None, Stage::Requested, &options.warnings);
@@ -277,8 +276,8 @@ impl Api {
             .await
     }
 
-    /// [`Self::modify`] for an edit that converts objects. Not generic, so that it is compiled once
-    /// instead of once per caller.
+    /// Works like [`Self::modify`], for an edit that converts objects. It is not generic, so that
+    /// it is compiled once instead of once per caller.
     pub(crate) async fn modify_by(
         &self,
         key: ObjectKey<'_>,
@@ -291,10 +290,10 @@ impl Api {
         loop {
             let mut base = match cached.take() {
                 Some(base) => base,
-                None => self
-                    .read_stored(key)
-                    .await
-                    .map(|(object, stored)| Base::read(object, stored))?,
+                None => {
+                    let (object, stored) = self.read_stored(key).await?;
+                    Base::read(object, stored)
+                }
             };
 
             let ctx = clock::context(&options.user);
@@ -363,7 +362,7 @@ impl Api {
             }
         }
 
-        // Also without a change, because the response shows the object.
+        // Admission also validates an unchanged object, because the response shows it.
         let checked = match &update {
             Update::Write(new) | Update::Remove(new) => new,
             Update::Unchanged => old,
@@ -372,7 +371,7 @@ impl Api {
         Ok(Some(update))
     }
 
-    /// `None` after a conflict.
+    /// Stores the new state of an object. Returns `None` after a conflict.
     async fn write_update(
         &self,
         key: ObjectKey<'_>,
@@ -400,7 +399,7 @@ impl Api {
         }
     }
 
-    /// Removes an object whose last finalizer is gone. `None` after a conflict.
+    /// Removes an object whose last finalizer is gone. Returns `None` after a conflict.
     async fn finish_deletion(
         &self,
         key: ObjectKey<'_>,
@@ -420,7 +419,8 @@ impl Api {
             self.remove_unreadable(key.name).await?;
         }
 
-        Ok(self.if_written(key, last, &self.remove(key, base, options).await?))
+        let written = self.remove(key, base, options).await?;
+        Ok(self.if_written(key, last, &written))
     }
 
     /// Removes an object from the store. The certificates of a Node are revoked in the same
@@ -455,9 +455,8 @@ impl Api {
         new: &Value,
         options: &WriteOptions,
     ) -> Result<Written, ApiError> {
-        let (bytes, fence) = self
-            .seal(key, self.inner.converter.encode(key.kind, new).await?)
-            .await?;
+        let encoded = self.inner.converter.encode(key.kind, new).await?;
+        let (bytes, fence) = self.seal(key, encoded).await?;
 
         let transaction = Transaction {
             key,
@@ -506,10 +505,10 @@ impl Api {
         loop {
             let (base, is_readable) = match cached.take() {
                 Some(base) => (base, true),
-                None => self
-                    .read_any(key)
-                    .await
-                    .map(|(old, stored, is_readable)| (Base::read(old, stored), is_readable))?,
+                None => {
+                    let (old, stored, is_readable) = self.read_any(key).await?;
+                    (Base::read(old, stored), is_readable)
+                }
             };
 
             let planned = self
@@ -524,9 +523,10 @@ impl Api {
                 }
             });
             let done = match planned {
-                Ok(Deletion::Remove(last)) if !deletion.dry_run => self
-                    .if_written(key, last, &self.remove(key, &base, options).await?)
-                    .map(Removed::Deleted),
+                Ok(Deletion::Remove(last)) if !deletion.dry_run => {
+                    let written = self.remove(key, &base, options).await?;
+                    self.if_written(key, last, &written).map(Removed::Deleted)
+                }
                 Ok(Deletion::Mark(new)) if !deletion.dry_run => {
                     let written = self.mark(key, &base, &new, options).await?;
                     self.if_written(key, new, &written).map(Removed::Marked)
@@ -579,7 +579,7 @@ impl Api {
         }
     }
 
-    /// The answer to a write at this revision.
+    /// Notes a write at this revision, and returns the object for the response.
     fn written(&self, key: ObjectKey<'_>, object: Value, revision: i64) -> Value {
         self.inner.recent_writes.record(key, revision);
         at_revision(object, revision)

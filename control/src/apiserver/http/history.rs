@@ -58,20 +58,21 @@ impl History {
 
         // Read before the records, so that a client that waits from this revision misses none.
         let revision = api.storage().revision().await?;
-        let mut listed = if is_single {
+        let mut records = if is_single {
             self.records_of(user, &subject, since).await?
         } else {
-            self.records_matching(user, &subject, start_us(since))
-                .await?
-                .0
+            let (visible, _hidden) = self
+                .records_matching(user, &subject, start_us(since))
+                .await?;
+            visible
         };
-        if listed.is_empty() && !is_served {
+        if records.is_empty() && !is_served {
             return Err(unknown_kind(&subject));
         }
 
         let has_all = query.param("automatic") != Some("false");
-        listed.retain(|listed| has_all || !listed.record.is_automatic);
-        let shown = newest(&listed, limit);
+        records.retain(|listed| has_all || !listed.record.is_automatic);
+        let shown = newest(&records, limit);
         let mut changes = api.journal().read_records(shown).await?;
 
         // The record of a creation has no content. It can be derived only from all later changes.
@@ -99,7 +100,7 @@ impl History {
 
         let answer = Changes {
             changes,
-            is_truncated: shown.len() < listed.len(),
+            is_truncated: shown.len() < records.len(),
             revision,
             is_off: !api.journal().keeps_history(),
         };
@@ -191,13 +192,13 @@ impl History {
             .all(|(wanted, found)| wanted.is_empty() || wanted == found)
         };
 
-        let listed = self.api.journal().list_records(since_us, matches).await?;
+        let records = self.api.journal().list_records(since_us, matches).await?;
         let creations = self.api.namespace_creations().await?;
         let mut decisions = HashMap::new();
         let mut visible = Vec::new();
         let mut hidden = Vec::new();
 
-        for listed in listed {
+        for listed in records {
             let Subject {
                 resource,
                 namespace,

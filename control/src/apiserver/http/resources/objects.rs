@@ -212,8 +212,8 @@ impl Resources {
         }
     }
 
-    /// GET of an object or its status. With a `resourceVersion`, the watch cache answers as soon as
-    /// it has reached that.
+    /// Serves a GET of an object or its status. With a `resourceVersion`, the watch cache answers
+    /// as soon as it has reached that version.
     pub(crate) async fn get(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
         if flag(&call.query, "export") {
             let why = "the export parameter, deprecated since v1.14, is no longer supported";
@@ -236,7 +236,7 @@ impl Resources {
         Ok(respond::object(StatusCode::OK, key.kind, &object, format))
     }
 
-    /// PUT of an object or its status.
+    /// Serves a PUT of an object or its status.
     pub(crate) async fn replace(
         &self,
         call: &Call,
@@ -253,8 +253,8 @@ impl Resources {
         let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
         call.warnings.extend(warnings);
 
-        // Also if there is no object of either name, or the request could create another object
-        // than it was authorized for.
+        // The names must agree even if neither object exists. Otherwise the request could create
+        // another object than it was authorized for.
         let name = typed::metadata(&object).name();
         let is_generated = !typed::metadata(&object).generate_name().is_empty();
         if name != key.name && (is_generated || !name.is_empty()) {
@@ -291,11 +291,12 @@ impl Resources {
         edit: EditOrCreate<'_>,
     ) -> Result<(StatusCode, Value), ApiError> {
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
+            let update = |old: &Value, ctx: &Context, versions: &dyn Versions| {
+                edit(Some(old), ctx, versions)
+            };
             match self
                 .api
-                .modify_by(key, Target::Main, options, &|old, ctx, versions| {
-                    edit(Some(old), ctx, versions)
-                })
+                .modify_by(key, Target::Main, options, &update)
                 .await
             {
                 Err(error) if error.code == 404 => {}
@@ -418,7 +419,7 @@ fn delete_options(call: &Call, kind: &Kind, document: &Value) -> Result<DeleteOp
     Ok(options)
 }
 
-/// `dryRun=All`.
+/// Whether the query has `dryRun=All`.
 pub(crate) fn dry_run(call: &Call) -> Result<bool, ApiError> {
     match call.query.param("dryRun").unwrap_or_default() {
         "" => Ok(false),
@@ -472,17 +473,21 @@ fn manager(call: &Call) -> Result<String, ApiError> {
         ));
     }
 
-    let agent = call
+    if !chosen.is_empty() {
+        return Ok(chosen.to_owned());
+    }
+
+    let user_agent = call
         .headers
         .get(USER_AGENT)
-        .and_then(|agent| agent.to_str().ok())
+        .and_then(|header| header.to_str().ok())
         .unwrap_or_default();
-    let agent = agent.split('/').next().unwrap_or_default();
-    let agent = &agent[..agent.floor_char_boundary(limits::FIELD_MANAGER_SIZE_MAX)];
-    Ok(if chosen.is_empty() { agent } else { chosen }.to_owned())
+    let product = user_agent.split('/').next().unwrap_or_default();
+    let end = product.floor_char_boundary(limits::FIELD_MANAGER_SIZE_MAX);
+    Ok(product[..end].to_owned())
 }
 
-/// Who writes, and how; `subresource` is empty for the object itself.
+/// Reads who writes, and how. `subresource` is empty for the object itself.
 pub(crate) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptions, ApiError> {
     let mut given = Value::Null;
     for name in ["fieldManager", "fieldValidation"] {
@@ -508,7 +513,7 @@ fn required_version(call: &Call, name: &str) -> Result<Option<i64>, ApiError> {
     version.map_err(|_| ApiError::bad_request(format!("{name} must be a number")))
 }
 
-/// Watch options. Legacy `/watch/` paths may pin the watch to one object, `name`.
+/// Reads the options of a watch. Legacy `/watch/` paths may pin it to one object, `name`.
 pub(crate) fn watch_options(
     query: &Vec<(String, String)>,
     kind: &Kind,
