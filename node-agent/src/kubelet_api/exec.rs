@@ -92,7 +92,7 @@ async fn receive(
         let data = match message {
             Message::Binary(data) => data,
             Message::Text(text) => text.into(),
-            // The library answers them during the next read, which ends the stream after a Close.
+            // The library answers these frames during the next read, which ends after a Close.
             Message::Ping(_) | Message::Pong(_) | Message::Close(_) => continue,
         };
 
@@ -112,7 +112,7 @@ async fn receive(
             _ => continue,
         };
 
-        // Fails once the session has ended. The client may not know yet.
+        // This fails once the session has ended, which the client may not know yet.
         let _ = to.send(input).await;
     }
 }

@@ -122,8 +122,8 @@ async fn feed(
     resize: &(dyn Fn(u16, u16) + Sync),
     mut input: mpsc::Receiver<FromClient>,
 ) {
-    while let Some(input) = input.recv().await {
-        match input {
+    while let Some(message) = input.recv().await {
+        match message {
             FromClient::Stdin(data) => {
                 // An error means that the process no longer reads. The client may go on.
                 if let Some(pipe) = &mut stdin
@@ -138,8 +138,10 @@ async fn feed(
     }
 }
 
-/// Passes on output until it ends. Other processes may keep it open after the exit of the main one:
-/// then only what is already there, and what follows at once.
+/// Passes on output until it ends.
+///
+/// Other processes may keep the stream open after the main process has exited. So from then on, a
+/// short pause counts as the end.
 async fn copy(
     from: Option<Output>,
     to: &mpsc::Sender<ToClient>,

@@ -63,12 +63,8 @@ async fn session(
     match carrier(request.headers())? {
         Carrier::WebSocket => {
             let names = protocol::SOCKET_PROTOCOLS.map(|protocol| protocol.name);
-            let name = protocol::choose(request.headers(), &SEC_WEBSOCKET_PROTOCOL, &names)
-                .map_err(bad_request)?;
-            let protocol = protocol::SOCKET_PROTOCOLS
-                .into_iter()
-                .find(|protocol| protocol.name == name);
-            let protocol = protocol.expect("one of these names was chosen");
+            let name = choose_websocket(&request, &names)?;
+            let protocol = protocol::SOCKET_PROTOCOLS[position(name, &names)];
             websocket(request, name, async move |socket| {
                 exec::over_websocket(socket, protocol, options, start).await;
             })
@@ -77,10 +73,7 @@ async fn session(
         Carrier::Spdy => {
             let names = protocol::SPDY_PROTOCOLS.map(|protocol| protocol.name);
             let name = choose_spdy(&request, &names)?;
-            let protocol = protocol::SPDY_PROTOCOLS
-                .into_iter()
-                .find(|protocol| protocol.name == name);
-            let protocol = protocol.expect("one of these names was chosen");
+            let protocol = protocol::SPDY_PROTOCOLS[position(name, &names)];
             Ok(spdy(request, name, async move |io| {
                 exec::over_spdy(io, protocol, options, start).await
             }))
@@ -94,7 +87,7 @@ pub(crate) async fn port_forward(
     Query(query): Parameters,
     request: Request,
 ) -> Result<Response, Refused> {
-    let pod = served.pod(&namespace, &name)?.0;
+    let (pod, _) = served.pod(&namespace, &name)?;
     if carrier(request.headers())? == Carrier::Spdy {
         let protocol = choose_spdy(&request, &["portforward.k8s.io"])?;
         return Ok(spdy(request, protocol, async move |io| {
@@ -103,13 +96,10 @@ pub(crate) async fn port_forward(
     }
 
     let names = protocol::PORT_PROTOCOLS.map(|(name, _)| name);
-    let name = protocol::choose(request.headers(), &SEC_WEBSOCKET_PROTOCOL, &names)
-        .map_err(bad_request)?;
-    let protocol = protocol::PORT_PROTOCOLS
-        .iter()
-        .find(|(known, _)| *known == name);
+    let name = choose_websocket(&request, &names)?;
+    let (_, protocol) = protocol::PORT_PROTOCOLS[position(name, &names)];
 
-    match protocol.expect("one of these names was chosen").1 {
+    match protocol {
         PortProtocol::Tunnel => {
             websocket(request, name, async move |socket| {
                 forward::over_tunnel(socket, pod).await
@@ -131,14 +121,14 @@ pub(crate) async fn port_forward(
     }
 }
 
-/// Connects an API server to a port of a pod. Not a path of the kubelet: it expects API servers to
-/// reach pods directly.
+/// Connects an API server to a port of a pod. A kubelet has no such path, since it expects API
+/// servers to reach pods directly.
 pub(crate) async fn connect(
     State(served): State<Served>,
     Path((namespace, name, port)): Path<(String, String, u16)>,
     request: Request,
 ) -> Result<Response, Refused> {
-    let status = served.pod(&namespace, &name)?.1;
+    let (_, status) = served.pod(&namespace, &name)?;
     let mut stream = dial(&status, port)
         .await
         .map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
@@ -155,7 +145,7 @@ pub(crate) async fn connect(
 async fn dial(status: &PodStatus, port: u16) -> Result<TcpStream, String> {
     // The address of a pod that has ended may be that of another one by now.
     let is_running =
-        all_containers(status).any(|container| is_running(status, &container.name).is_ok());
+        all_containers(status).any(|container| check_running(status, &container.name).is_ok());
     let mut failure = "the pod has no running container".to_owned();
     if !is_running {
         return Err(failure);
@@ -199,17 +189,17 @@ impl Served {
         ))
     }
 
-    /// The pod, if this container of it is running.
+    /// Returns the pod if this container of it is running.
     fn running(&self, namespace: &str, name: &str, container: &str) -> Result<Pod, Refused> {
         let (pod, status) = self.pod(namespace, name)?;
-        is_running(&status, container).map_err(|why| (StatusCode::INTERNAL_SERVER_ERROR, why))?;
+        check_running(&status, container)
+            .map_err(|why| (StatusCode::INTERNAL_SERVER_ERROR, why))?;
         Ok(pod)
     }
 }
 
-/// # Errors
-/// Worded as by the kubelet and containerd.
-fn is_running(status: &PodStatus, container: &str) -> Result<(), String> {
+/// Checks that a container runs. The errors are worded as by the kubelet and containerd.
+fn check_running(status: &PodStatus, container: &str) -> Result<(), String> {
     let state = all_containers(status)
         .find(|status| status.name == container)
         .and_then(|status| status.state.as_ref());
@@ -228,6 +218,15 @@ fn bad_request(why: String) -> Refused {
 
 fn carrier(headers: &HeaderMap) -> Result<Carrier, Refused> {
     protocol::carrier(headers).ok_or_else(|| bad_request("Upgrade request required".to_owned()))
+}
+
+fn position(chosen: &str, names: &[&str]) -> usize {
+    let position = names.iter().position(|name| *name == chosen);
+    position.expect("a protocol is chosen from the offered names")
+}
+
+fn choose_websocket(request: &Request, names: &[&'static str]) -> Result<&'static str, Refused> {
+    protocol::choose(request.headers(), &SEC_WEBSOCKET_PROTOCOL, names).map_err(bad_request)
 }
 
 fn choose_spdy(request: &Request, names: &[&'static str]) -> Result<&'static str, Refused> {
@@ -310,7 +309,7 @@ mod tests {
         ];
         for (container, expected) in table {
             assert_eq!(
-                is_running(&status, container),
+                check_running(&status, container),
                 expected.map_err(str::to_owned),
                 "{container}"
             );

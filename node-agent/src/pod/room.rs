@@ -39,8 +39,15 @@ pub(crate) struct Grant {
     /// With the granted requests and limits.
     pub pod: Arc<Pod>,
     pub room: Room,
-    /// The pod and the reason, while its resize waits for room.
-    pub deferred: Option<(Arc<Pod>, String)>,
+    pub deferred: Option<DeferredResize>,
+}
+
+/// A resize that waits for room.
+#[derive(Clone, Debug)]
+pub(crate) struct DeferredResize {
+    /// The pod with the resources that it asks for.
+    pub wanted: Arc<Pod>,
+    pub reason: String,
 }
 
 impl Resource {
@@ -173,14 +180,17 @@ impl Grant {
         match wanted.room.shortages(others, node).first() {
             None => wanted,
             Some(shortage) => Self {
-                deferred: Some((pod.clone(), shortage.to_string())),
+                deferred: Some(DeferredResize {
+                    wanted: pod.clone(),
+                    reason: shortage.to_string(),
+                }),
                 ..Self::new(granted.apply(pod))
             },
         }
     }
 
     pub(crate) fn why_deferred(&self) -> Option<String> {
-        self.deferred.as_ref().map(|(_, reason)| reason.clone())
+        self.deferred.as_ref().map(|resize| resize.reason.clone())
     }
 }
 

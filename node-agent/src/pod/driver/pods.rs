@@ -41,11 +41,11 @@ use crate::supervision::{Panic, contain_async};
 
 struct Handle {
     inbox: mpsc::Sender<Message>,
-    /// `None` once the pod is rejected, preempted, finished or gone from the API. Its containers
-    /// may still be stopping, but others can have its resources and host ports.
+    /// A pod loses its grant once it is rejected, preempted, finished or gone from the API. Its
+    /// containers may still be stopping, but other pods can have its resources and host ports.
     grant: Option<Grant>,
     preemption: Option<oneshot::Sender<Stopped>>,
-    /// A static pod stays one while its manifest changes.
+    /// Whether the pod began as a static pod. It stays static while its manifest changes.
     is_static: bool,
 }
 
@@ -61,12 +61,13 @@ pub(crate) struct Pods {
     restored: HashMap<String, Restored>,
     /// Events of pods without a worker, until the first list is complete.
     buffered: Vec<RuntimeEvent>,
+    /// The uids in the latest list.
     listed: HashSet<String>,
     /// New pods of a list. They wait for its end, which tells how much room is free.
     arrived: Vec<Pod>,
     is_listed: bool,
-    /// Pods that the node controller has marked as not ready. While the disk hangs, it would do so
-    /// again after each correction.
+    /// The pods that the node controller has marked as not ready. They are corrected only once the
+    /// disk works, because until then the controller would mark them again.
     overruled: HashSet<String>,
 }
 
@@ -118,7 +119,8 @@ impl Pods {
                 }
                 (pods, node) = self.label_check.next(|| self.node.clone().read()) => {
                     for (uid, pod) in pods {
-                        if let Err(panic) = contain_async(self.add(&uid, pod.clone(), node.as_ref())).await {
+                        let adding = self.add(&uid, pod.clone(), node.as_ref());
+                        if let Err(panic) = contain_async(adding).await {
                             self.quarantine(uid, pod, panic);
                         }
                     }
@@ -176,7 +178,8 @@ impl Pods {
         }
     }
 
-    /// A restored cluster has the status from the time of its backup.
+    /// Whether the API has another status than this agent. A restored cluster has the status from
+    /// the time of its backup.
     fn has_outdated_status(&self, pod: &Pod) -> bool {
         let namespace = pod.metadata.namespace.as_deref();
         let name = pod.metadata.name.as_deref();
@@ -193,7 +196,7 @@ impl Pods {
     }
 
     async fn apply(&mut self, mut pod: Pod) {
-        // Parsed, they take more memory than the rest of the pod.
+        // Once parsed, the managed fields take more memory than the rest of the pod.
         pod.metadata.managed_fields = None;
         let Some(uid) = pod.metadata.uid.clone() else {
             return;
@@ -213,7 +216,7 @@ impl Pods {
         }
     }
 
-    /// After a panic over this pod. If it has a worker, that carries on.
+    /// Sets a pod aside that has caused a panic. If the pod has a worker, the worker carries on.
     fn quarantine(&mut self, uid: String, pod: Arc<Pod>, panic: Panic) {
         if let Some(handle) = self.workers.get(&uid) {
             quarantine::report(&self.context, &pod, &panic);
@@ -348,8 +351,8 @@ impl Pods {
             return Err(refusal);
         }
 
-        let victims = admission::decide(pod, &others, &self.capacity, node)?;
-        let victims: Vec<_> = victims.iter().map(|grant| grant.pod.clone()).collect();
+        let displaced = admission::decide(pod, &others, &self.capacity, node)?;
+        let victims: Vec<_> = displaced.iter().map(|grant| grant.pod.clone()).collect();
         Ok(victims.iter().filter_map(|pod| self.preempt(pod)).collect())
     }
 
@@ -397,7 +400,8 @@ impl Pods {
     /// Tries again what had to wait for room, the most important pods first.
     async fn retry_resizes(&mut self) {
         let deferred = |(uid, handle): (&String, &Handle)| {
-            Some((uid.clone(), handle.grant.as_ref()?.deferred.clone()?.0))
+            let resize = handle.grant.as_ref()?.deferred.as_ref()?;
+            Some((uid.clone(), resize.wanted.clone()))
         };
         let mut waiting: Vec<_> = self.workers.iter().filter_map(deferred).collect();
         waiting.sort_by_key(|(_, pod)| {
@@ -470,7 +474,15 @@ impl Pods {
         self.is_listed = true;
         self.context.pod_table.complete();
         self.context.pod_rules.tell(OwnPod::Recovered).await;
+        self.remove_orphans().await;
 
+        for event in std::mem::take(&mut self.buffered) {
+            self.handle_runtime_event(event).await;
+        }
+    }
+
+    /// Removes what the machine has of pods that the API does not list.
+    async fn remove_orphans(&mut self) {
         let on_disk = leftovers::pods(&self.context).await;
         let orphans: HashSet<String> = self
             .restored
@@ -483,8 +495,8 @@ impl Pods {
             .collect();
 
         for uid in orphans {
-            // In the background: there may be many files, and a CSI driver may run in a pod that
-            // has yet to start.
+            // This runs in the background: there may be many files, and a CSI driver may run in a
+            // pod that has yet to start.
             let context = self.context.clone();
             self.tasks.spawn(async move {
                 if let Err(panic) = contain_async(leftovers::remove(&context, &uid)).await {
@@ -492,10 +504,6 @@ impl Pods {
                 }
                 uid
             });
-        }
-
-        for event in std::mem::take(&mut self.buffered) {
-            self.handle_runtime_event(event).await;
         }
     }
 
@@ -510,7 +518,7 @@ impl Pods {
             }
             // No worker will report this exit, so the runtime need not keep it.
             RuntimeEvent::Exited { container, .. } => {
-                drop(self.context.containers.ack(&container).await)
+                let _ = self.context.containers.ack(&container).await;
             }
             RuntimeEvent::ShimLost { .. } => self.send(&uid, Message::SandboxLost).await,
         }
@@ -553,6 +561,6 @@ pub(crate) trait OwnNode: Send + Sync {
     fn has_manifest(&self, pod: &Pod) -> bool;
     fn is_shutting_down(&self) -> bool;
     async fn await_working_disk(self: Arc<Self>);
-    /// The current Node, if the API responds in time.
+    /// Reads the current Node, if the API responds in time.
     async fn read(self: Arc<Self>) -> Option<Node>;
 }

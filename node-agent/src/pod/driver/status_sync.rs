@@ -17,13 +17,15 @@ use crate::runtime::plan::ContainerKey;
 #[derive(Debug, Default)]
 pub(crate) struct StatusSync {
     computed: Option<PodStatus>,
-    /// Patches as text, which is smaller than parsed JSON.
+    /// The newest patch. It is kept as text, which is smaller than parsed JSON.
     latest: Option<String>,
+    /// The last patch that the API has answered, also as text.
     accepted: Option<String>,
-    /// Until then, the phase `Pending` is not reported.
+    /// Until this time, the phase `Pending` is not reported.
     quiet_until: Option<Timestamp>,
     is_in_flight: bool,
-    /// Outlasts the patch in flight, which may have arrived before the other write.
+    /// Whether somebody else has written the status. This outlasts the patch in flight, which may
+    /// have arrived before that write.
     is_overwritten: bool,
     retry: Retry,
     retry_at: Option<Timestamp>,
@@ -42,13 +44,14 @@ pub(crate) struct Saved {
 
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
-    /// The pod no longer exists in the API.
+    /// Whether the pod no longer exists in the API.
     pub is_gone: bool,
     pub acknowledge: Vec<ContainerKey>,
 }
 
 impl StatusSync {
-    /// Most pods run within moments. Reporting the steps before would only slow them down.
+    /// Begins with a quiet time. Most pods run within moments, and reporting the steps before would
+    /// only slow them down.
     pub(crate) fn for_new_pod(now: Timestamp) -> Self {
         Self {
             quiet_until: now.checked_add(PENDING_REPORT_DELAY).ok(),
@@ -63,11 +66,8 @@ impl StatusSync {
 
     /// Marks an exit as processed by the machine, so that the next patch contains it.
     pub(crate) fn exit_processed(&mut self, container_id: &str) {
-        let (processed, received) = std::mem::take(&mut self.received)
-            .into_iter()
-            .partition(|key| key.id == container_id);
-        self.processed.extend::<Vec<_>>(processed);
-        self.received = received;
+        let exits = self.received.extract_if(.., |key| key.id == container_id);
+        self.processed.extend(exits);
     }
 
     pub(crate) fn compute(

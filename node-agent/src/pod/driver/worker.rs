@@ -32,8 +32,8 @@ use super::{quarantine, sandbox};
 use crate::client::api_backoff::retry;
 use crate::eviction::{Eviction, Stopped};
 use crate::image::Image;
-use crate::io::blocking;
 use crate::io::files::read_start;
+use crate::io::spawn_blocking;
 use crate::limits::{TERMINATION_LOG_BYTES_MAX, TERMINATION_MESSAGE_BYTES_MAX, VOLUME_REFRESH_S};
 use crate::pod::backoff::after;
 use crate::pod::machine::{Ending, Input, Machine, RunState, Step, Volumes};
@@ -88,12 +88,13 @@ pub struct Worker {
     published_status: watch::Sender<PodStatus>,
     volume_states: super::volumes::States,
     refresh_at: Timestamp,
-    /// Volumes are not removed meanwhile, or the refresh would bring them back.
+    /// Whether volumes are being refreshed. Meanwhile they are not removed, or the refresh would
+    /// bring them back.
     is_refreshing: bool,
     /// Steps that wait until the API is up to date.
     deferred: Vec<Step>,
     probes: Probes,
-    /// Whoever has evicted or preempted the pod waits for it.
+    /// Dropping these tells those who have evicted or preempted the pod that it has left.
     evicted: Vec<Stopped>,
 }
 
@@ -199,6 +200,7 @@ impl Worker {
         self.context.pod_table.remove(&self.machine.pod);
     }
 
+    /// Returns how long the worker may sleep.
     fn wake(&self, timer: Option<Timestamp>, now: Timestamp) -> Duration {
         let times = [
             timer,
@@ -229,8 +231,8 @@ impl Worker {
         let now = Timestamp::now();
         match message {
             Message::Pod(pod) => {
-                // For the downward API. As with a kubelet, this also lets users hurry a changed
-                // ConfigMap or Secret.
+                // The downward API shows labels and annotations. As with a kubelet, changing them
+                // also lets users hurry a changed ConfigMap or Secret.
                 if (pod.labels(), pod.annotations())
                     != (self.machine.pod.labels(), self.machine.pod.annotations())
                 {
@@ -275,11 +277,11 @@ impl Worker {
         self.status_sync.exit_received(key.clone());
         self.in_flight.push(Box::pin(async move {
             let code = exit.code;
-            let message = blocking(move || {
+            let message = spawn_blocking(move || {
                 let text = read_start(&file, TERMINATION_MESSAGE_BYTES_MAX);
-                Ok(termination::message(&text, is_fallback, code, || {
+                termination::message(&text, is_fallback, code, || {
                     crate::pod::log_file::tail_text(&log, TERMINATION_LOG_BYTES_MAX)
-                }))
+                })
             });
 
             let time = |at| Timestamp::try_from(at).ok();
@@ -347,7 +349,8 @@ impl Worker {
         self.in_flight.push(Box::pin(async move {
             for key in keys {
                 if let Err(error) = remove_exited(&context, &key).await {
-                    tracing::debug!(container = key.name, %error, "cannot remove an exited container");
+                    let container = key.name;
+                    tracing::debug!(container, %error, "cannot remove an exited container");
                 }
             }
             Done::Nothing
@@ -393,7 +396,7 @@ impl Worker {
         {
             for step in std::mem::take(&mut self.deferred) {
                 match step {
-                    // The cluster would give its devices to others.
+                    // The cluster would give the pod's devices to others.
                     Step::Delete if self.machine.devices.holds_claims => self.deferred.push(step),
                     step => self.spawn(step),
                 }
@@ -454,32 +457,19 @@ impl Worker {
                 Input::SandboxRemoved
             }),
             Step::RemoveVolumes => input(async move {
-                context.devices.release(&uid).await;
-                super::volumes::unmount(&context, &uid).await;
-
                 let files = context.files.clone();
-                let name = uid.clone();
-                let removed = blocking(move || {
-                    files
-                        .remove_volumes(&name)
-                        .map_err(|error| error.to_string())
-                })
-                .await;
-                if let Err(error) = removed {
-                    tracing::warn!(pod = uid, error, "cannot remove all volumes of the pod");
+                let owner = uid.clone();
+                let remove = move || files.remove_volumes(&owner);
+                if let Err(error) = release_and_remove(&context, &uid, remove).await {
+                    tracing::warn!(pod = uid, %error, "cannot remove all volumes of the pod");
                 }
                 Input::VolumesRemoved
             }),
             Step::TearDown => input(async move {
-                context.devices.release(&uid).await;
-                super::volumes::unmount(&context, &uid).await;
-
                 let files = context.files.clone();
-                let removed =
-                    blocking(move || files.remove_pod(&pod).map_err(|error| error.to_string()))
-                        .await;
-                if let Err(error) = removed {
-                    tracing::warn!(pod = uid, error, "cannot remove all files of the pod");
+                let remove = move || files.remove_pod(&pod);
+                if let Err(error) = release_and_remove(&context, &uid, remove).await {
+                    tracing::warn!(pod = uid, %error, "cannot remove all files of the pod");
                 }
                 Input::TornDown
             }),
@@ -531,10 +521,10 @@ impl Worker {
                     container,
                     image: Box::new(image),
                 },
-                Err(none) => Done::Input(Input::ImageFailed {
+                Err(failure) => Done::Input(Input::ImageFailed {
                     container,
-                    reason: none.reason,
-                    message: none.message,
+                    reason: failure.reason,
+                    message: failure.message,
                 }),
             }
         })
@@ -563,8 +553,7 @@ impl Worker {
                 let files = context.files.clone();
                 let pod = start.pod.clone();
                 let name = start.spec.name.clone();
-                let _ =
-                    crate::io::spawn_blocking(move || files.prune_logs(&pod, &name, attempt)).await;
+                let _ = spawn_blocking(move || files.prune_logs(&pod, &name, attempt)).await;
             }
             start::start(context, start).await
         })
@@ -639,23 +628,36 @@ impl Worker {
 
     /// Probes exactly the running containers, while the pod may serve.
     fn probe(&mut self) {
-        let running = self.machine.containers.iter().enumerate();
-        let running = running.filter(|(_, record)| record.is_up() && self.machine.may_serve());
-        let running: Vec<(usize, u32)> = running
+        let running: Vec<(usize, u32)> = self
+            .machine
+            .containers
+            .iter()
+            .enumerate()
+            .filter(|(_, record)| record.is_up() && self.machine.may_serve())
             .map(|(container, record)| (container, record.attempt.unwrap_or(0)))
             .collect();
         self.probes.follow(&running, &self.machine, &self.context);
     }
 }
 
+/// Releases a pod's devices and unmounts its volumes. Only then does `remove` delete its files.
+async fn release_and_remove(
+    context: &Arc<Context>,
+    uid: &str,
+    remove: impl FnOnce() -> std::io::Result<()> + Send + 'static,
+) -> std::io::Result<()> {
+    context.devices.release(uid).await;
+    super::volumes::unmount(context, uid).await;
+    spawn_blocking(remove).await?
+}
+
 async fn remove_exited(context: &Context, key: &ContainerKey) -> Result<(), RuntimeError> {
     context.containers.ack(key).await?;
-    // Not before: a restarted agent gets an unacknowledged exit again, and reads the message again.
+    // The message must outlast the acknowledgement: until then, a restarted agent reads it again.
     let message = context
         .files
         .termination_log(&key.pod_uid, &key.name, &key.id);
-    let _ =
-        blocking(move || std::fs::remove_file(message).map_err(|error| error.to_string())).await;
+    let _ = spawn_blocking(move || std::fs::remove_file(message)).await;
     context.containers.remove_container(key).await
 }
 
