@@ -16,8 +16,10 @@ from pathlib import Path
 
 import services
 from harness import shell
+from isolation import bridge, cable, interface
 
 NETWORK = "198.51.100"
+GATEWAY = f"{NETWORK}.1"
 SERVERS = {f"server-{number}": f"{NETWORK}.1{number}" for number in [1, 2, 3]}
 NODES = {f"node-{number}": f"{NETWORK}.2{number}" for number in [1, 2]}
 # All machines see it, although their /tmp and /var/lib are their own.
@@ -36,10 +38,8 @@ def start(kontiki: Path, tools: Path, scratch: Path, logs: Path, cgroup: str) ->
         mkdir -p {SHARED}/tools {SHARED}/disks /run/kontiki /run/cdi
         mount --bind {shlex.quote(str(tools))} {SHARED}/tools
         mount --bind {shlex.quote(str(scratch))} {SHARED}/disks
-        ip link set lo up
-        ip link add lan up type bridge
-        ip address add {NETWORK}.1/24 dev lan
     """)
+    shell(bridge("lan", GATEWAY))
     shutil.copy(kontiki, KONTIKI)
     KUBELET.symlink_to(KONTIKI)
     # With systemd-resolved, it links to a file in the /run that has just been covered.
@@ -97,12 +97,9 @@ def plug_in(name: str, address: str) -> None:
     shell(f"""
         mkdir {SHARED}/disks/{name}
         ip netns add {name}
-        ip link add {name} master lan up type veth peer name eth0 netns {name}
-        ip -n {name} link set lo up
-        ip -n {name} link set eth0 up
-        ip -n {name} address add {address}/24 dev eth0
-        ip -n {name} route add default via {NETWORK}.1
+        {cable("lan", name, name)}
     """)
+    subprocess.run(["nsenter", f"--net=/run/netns/{name}", "sh", "-ec", interface(address, GATEWAY)], check=True)
 
 
 def boot(name: str, logs: Path, setup: str, command: list) -> None:

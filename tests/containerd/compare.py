@@ -16,20 +16,14 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 import images
 from harness import TIMEOUT_S, Dev, kubectl, print_logs, shell, succeeds, wait_for
+from isolation import dead_end
 
 # They must fit on one node.
 IMAGES_MAX = 100
 # Neither Kubernetes' interface nor the plugin that writes to /opt.
 CONTAINERD_CONFIG = 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]\n'
 # containerd puts the sockets of its shims below /run, whatever its settings.
-ISOLATE = """
-mount -t tmpfs tmpfs /run
-ip link set lo up
-ip link add eth0 up type veth peer name wall
-ip link set wall up
-ip address add 192.0.2.10/24 dev eth0
-ip route add default dev eth0
-"""
+ISOLATE = "mount -t tmpfs tmpfs /run" + dead_end("192.0.2.10")
 
 
 def main(kontiki):

@@ -13,6 +13,14 @@ from contextlib import suppress
 from pathlib import Path
 
 from harness import TIMEOUT_S, comes_true, remove_cgroup, wait_for
+from isolation import (
+    HIDE_KERNEL_SETTINGS,
+    NAMESPACES,
+    NEW_MACHINE,
+    bridge,
+    cable,
+    interface,
+)
 
 # `client` has the bridge, and is everybody's gateway. It leads nowhere.
 ADDRESSES = {
@@ -22,7 +30,6 @@ ADDRESSES = {
     "third": "192.0.2.13",
     "worker": "192.0.2.21",
 }
-NAMESPACES = ["--net", "--mount", "--uts", "--ipc", "--pid"]
 PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # The names on a machine, and those on the script's PATH.
 PROGRAMS = {
@@ -32,9 +39,8 @@ PROGRAMS = {
 }
 
 # The shell then reaps orphans, until its input ends.
-BOOT = """
+BOOT = f"""
 hostname $0
-ip link set lo up
 
 for tree in etc usr; do
   mkdir $tree $tree.work
@@ -50,12 +56,7 @@ mount --bind log /var/log
 mount -t tmpfs -o mode=755 tmpfs /run
 mount --make-rshared /
 
-# Hides the settings of the real machine that a kubelet would overwrite.
-for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
-    kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
-  file=$(mktemp -p /run); echo ${setting#*=} >$file; mount --bind $file /proc/sys/${setting%=*}
-done
-
+{HIDE_KERNEL_SETTINGS}
 echo up
 until cat; do :; done >/dev/null
 """
@@ -74,7 +75,7 @@ class Machine:
         os.mkfifo(self.home / "cord")
         cord = os.open(self.home / "cord", os.O_RDWR)
 
-        command = ["unshare", *NAMESPACES, "--fork", "--kill-child", "--mount-proc", "sh", "-ec", BOOT, self.name]
+        command = [*NEW_MACHINE, "sh", "-ec", BOOT, self.name]
         with (self.home / "boot.log").open("w") as log:
             self.power = subprocess.Popen(
                 command,
@@ -171,18 +172,16 @@ class Site:
             for name, source in PROGRAMS.items():
                 machine.install(name, find(source))
 
-        self.client.run(f"ip link add eth0 up type bridge; ip address add {self.client.address}/24 dev eth0")
+        self.client.run(bridge("eth0", self.client.address))
         for machine in self.machines[1:]:
             self.connect(machine)
 
     def connect(self, machine):
         # This command stays in the script's PID namespace, where both numbers have a meaning.
-        link = f"ip link add {machine.name} up master eth0 type veth peer name eth0 netns {machine.init()}"
+        link = cable("eth0", machine.name, machine.init())
         subprocess.run(["nsenter", f"--target={self.client.init()}", "--net", *link.split()], check=True)
 
-        machine.run(f"""ip link set eth0 up
-            ip address add {machine.address}/24 dev eth0
-            ip route add default via {self.client.address}""")
+        machine.run(interface(machine.address, self.client.address))
 
     def remove(self):
         for machine in self.machines:

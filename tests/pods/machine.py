@@ -16,16 +16,12 @@ from pathlib import Path
 
 from generate import HOST_PATHS, IMAGE, NODE
 from harness import print_logs, remove_cgroup, shell, succeeds, wait_for
+from isolation import HIDE_KERNEL_SETTINGS, NEW_MACHINE, dead_end
 
 ADDRESS = "192.0.2.10"
-UNSHARE = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
 ISOLATE = f"""
 hostname {NODE}
-ip link set lo up
-ip link add eth0 up type veth peer name wall
-ip link set wall up
-ip address add {ADDRESS}/24 dev eth0
-ip route add default dev eth0
+{dead_end(ADDRESS)}
 
 mkdir lib log dev
 mount -t tmpfs -o mode=755,nosuid tmpfs dev
@@ -45,12 +41,7 @@ mkdir {HOST_PATHS}
 echo 'nameserver 192.0.2.1\nsearch node.example' >resolv.conf
 mount --make-rshared /
 """
-# Hides the settings of the real machine that a kubelet would overwrite.
 FOR_KUBELET = """
-for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
-    kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
-  file=$(mktemp -p /run); echo ${setting#*=} >$file; mount --bind $file /proc/sys/${setting%=*}
-done
 for hierarchy in $(findmnt -nl -t cgroup,cgroup2 -o target); do
   mkdir $hierarchy/$CGROUP
   for file in cpuset.cpus cpuset.mems; do
@@ -88,7 +79,7 @@ def isolated(script, *arguments):
     with tempfile.TemporaryDirectory(prefix="kontiki-pods-", dir="/var/tmp") as scratch:
         scratch = Path(scratch)
         try:
-            subprocess.run([*UNSHARE, sys.executable, "-B", script, *arguments, scratch], check=True)
+            subprocess.run([*NEW_MACHINE, sys.executable, "-B", script, *arguments, scratch], check=True)
         except subprocess.CalledProcessError:
             print_logs(scratch.glob("*.log"))
             sys.exit(f"{Path(script).name} has failed")
@@ -111,6 +102,7 @@ def enter(directory):
 def start_kubernetes(archive, cgroup):
     """Returns the process of the kubelet."""
     os.environ["KUBECONFIG"] = str(Path.cwd() / "kubeconfig")
+    shell(HIDE_KERNEL_SETTINGS)
     shell(f"CGROUP={cgroup}; {FOR_KUBELET}")
 
     spawn("etcd --data-dir=/run/etcd")

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from harness import Dev, busybox_flag, shell
+from isolation import dead_end
 
 SERVERS = ["server-1", "server-2", "server-3"]
 AGENTS = ["node-1", "node-2"]
@@ -26,13 +27,7 @@ class Failure(Exception):
 class Cluster(Dev):
     def __init__(self, program: Path, scratch: Path) -> None:
         # The machine's own connections to Services need a route, although they never take it.
-        shell("""
-            ip link set lo up
-            ip link add eth0 up type veth peer name wall
-            ip link set wall up
-            ip address add 192.0.2.1/24 dev eth0
-            ip route add 10.96.0.0/16 dev eth0
-        """)
+        shell(dead_end("192.0.2.1", "10.96.0.0/16"))
         super().__init__(program, scratch, busybox_flag(scratch), "--", *SERVER_FLAGS)
         self.has_given_up = False
 
