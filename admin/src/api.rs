@@ -150,7 +150,8 @@ pub fn encoded(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
 
-/// Of a collection such as `v1/pods` or `apps/v1/deployments`. An empty `namespace` is all, or none.
+/// Returns the path of a collection such as `v1/pods` or `apps/v1/deployments`. An empty
+/// `namespace` is all, or none.
 pub fn collection_path(collection: &str, namespace: &str) -> String {
     let segments: Vec<_> = collection.split('/').map(encoded).collect();
     let (plural, version) = segments.split_last().expect("a split has a part");

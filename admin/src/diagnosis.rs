@@ -62,7 +62,7 @@ pub enum Cause {
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
-    /// For a pod, its workload.
+    /// The object that the finding is about. For a pod, this is its workload.
     pub object: Name,
     pub cause: Cause,
     pub sentence: String,
@@ -76,7 +76,8 @@ pub struct Finding {
     /// What else suffers from it, such as the Service in front.
     #[serde(skip)]
     affected: BTreeSet<Name>,
-    /// It may be intended, so it is reported only when the user asks about this object.
+    /// Whether the state may be intended. Such a finding is reported only when the user asks about
+    /// this object.
     #[serde(skip)]
     is_quiet: bool,
     #[serde(skip)]
@@ -238,7 +239,7 @@ impl Finding {
         ))
     }
 
-    /// Its change, if undo can take that back.
+    /// Returns the change that is to blame, if undo can take it back.
     pub fn undoable(&self) -> Option<&Change> {
         // An object that is being deleted can be restored only once it is gone.
         if self.cause == Cause::Finalizer {
@@ -272,7 +273,7 @@ impl Finding {
         ))
     }
 
-    /// For a terminal.
+    /// Formats the finding for a terminal.
     pub fn text(&self, now: Timestamp) -> String {
         let pods = match &self.pods[..] {
             [] => String::new(),

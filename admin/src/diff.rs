@@ -22,7 +22,7 @@ pub enum Mark {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
     pub mark: Mark,
-    /// Without control characters.
+    /// The text has no control characters.
     pub text: String,
 }
 
@@ -114,7 +114,7 @@ fn yaml(object: &Value) -> String {
         .collect()
 }
 
-/// For [`print`](fn@print): indented.
+/// Formats the difference with indentation, for [`print`](fn@print).
 pub fn text(before: &Value, after: &Value) -> String {
     let shown = |Line { mark, text }: Line| format!("  {} {text}\n", mark.sign());
     lines(before, after).into_iter().map(shown).collect()

@@ -51,9 +51,9 @@ pub struct Chosen {
 
 /// Where a kubeconfig may be, other than in a flag.
 struct SearchPaths {
-    /// In `KUBECONFIG`.
+    /// The files that are listed in `KUBECONFIG`.
     listed: Vec<PathBuf>,
-    /// In [`DEV_VARIABLE`].
+    /// The name that is given in [`DEV_VARIABLE`].
     dev_name: Option<String>,
     home: Option<PathBuf>,
     server: PathBuf,
@@ -221,7 +221,7 @@ impl Chosen {
         kube::Client::try_from(self.config().await?).context("invalid kubeconfig")
     }
 
-    /// For a command that is about to change the cluster.
+    /// Names the cluster that a command is about to change.
     pub fn announce(&self) {
         announce(format_args!("{self} in {}", self.origin));
     }
@@ -276,7 +276,7 @@ fn context_names(file: &Kubeconfig) -> String {
     names.join(", ")
 }
 
-/// In base64.
+/// Returns the cluster's certificate authority in base64.
 fn authority(cluster: &Cluster) -> Option<String> {
     let from_file = || std::fs::read(cluster.certificate_authority.as_ref()?).ok();
     let data = cluster.certificate_authority_data.clone();

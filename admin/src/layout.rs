@@ -11,13 +11,14 @@ pub const AGENT: &str = "node-agent";
 pub const SERVER_DIR: &str = "/var/lib/kontiki/server";
 pub const AGENT_DIR: &str = "/var/lib/kontiki/node-agent";
 
-/// In a server's directory: the address at which it last ran.
+/// This file in a server's directory has the address at which the server last ran.
 pub const ADDRESS_FILE: &str = "address";
-/// In a server's or an agent's directory: the address that it last had to give up.
+/// This file in a server's or an agent's directory has the address that the process last had to
+/// give up.
 pub const LOST_ADDRESS_FILE: &str = "lost-address";
-/// In a server's directory: a link to `--wal-dir`, for `kontiki reset`.
+/// This link in a server's directory leads to `--wal-dir`, for `kontiki reset`.
 pub const WAL_LINK: &str = "wal-dir.link";
-/// In an agent's directory: what it got by joining.
+/// This file in an agent's directory has the credentials that the agent got by joining.
 pub const CREDENTIALS: &str = "agent.kubeconfig";
 /// In an agent's directory, once it has run: what it has made outside of that directory.
 pub const FOOTPRINT: &str = "footprint.json";

@@ -22,7 +22,7 @@ use crate::layout::SERVER_DIR;
 /// The server writes these into its data directory.
 pub const ETCDCTL_ENV: &str = "etcdctl.env";
 pub const KUBECONFIG: &str = "admin.kubeconfig";
-/// In a data directory while `kontiki reset` deletes it.
+/// This file exists in a data directory while `kontiki reset` deletes it.
 pub const BEING_RESET: &str = "being-reset";
 
 /// Longer than a server needs to hand over and drain.
@@ -37,7 +37,7 @@ pub struct Server {
     pub data_dir: PathBuf,
 }
 
-/// Beside the flags of a [`Server`]: whether they name it, or leave it at the default.
+/// Whether the flags of a [`Server`] name it, or leave it at the default.
 #[derive(Clone, Copy, Debug)]
 pub struct Intent {
     is_named: bool,
@@ -48,7 +48,7 @@ impl Intent {
         self.is_named
     }
 
-    /// For a command that is about to change the server's whole cluster: names it.
+    /// Names the server's cluster, for a command that is about to change all of it.
     ///
     /// # Errors
     /// If the server is only the default, and kubectl uses another cluster.
@@ -81,7 +81,8 @@ impl clap::FromArgMatches for Intent {
     }
 }
 
-/// It has no flags. It has to come before the [`Server`], which takes its own out of the matches.
+/// An `Intent` has no flags. It has to come before the [`Server`], which takes its own out of the
+/// matches.
 impl clap::Args for Intent {
     fn augment_args(command: clap::Command) -> clap::Command {
         command
@@ -233,8 +234,8 @@ pub async fn lock_to_run(data_dir: &Path) -> Result<File> {
     lock(data_dir)
 }
 
-/// For a file that gets its name when it is complete. The rename would replace a pipe, a device or
-/// a link to one.
+/// Checks the destination for a file that gets its name when it is complete. The rename would
+/// replace a pipe, a device or a link to one.
 pub fn ensure_replaceable(file: &Path) -> Result<()> {
     // Like `/dev/stdout`, which leads to a regular file if the output is redirected.
     let is_descriptor =

@@ -17,7 +17,7 @@ use crate::manifest;
 
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 const DOWNLOAD_SIZE_MAX: usize = 64 << 20;
-/// As in Go.
+/// This many redirects are followed, as in Go.
 const REDIRECTS_MAX: usize = 10;
 /// `helm template` puts this before each object.
 const HELM_COMMENT: &str = "# Source: ";

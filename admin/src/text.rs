@@ -3,7 +3,7 @@
 use kontiki_output::{Style, print_styled};
 use kontiki_rules::text::escaped;
 
-/// Like `print!`, but goes on if the reader has left, as `head` does.
+/// Prints like `print!`, but goes on if the reader has left, as `head` does.
 pub fn print(text: impl std::fmt::Display) {
     print_styled(text, |_| Style::Plain);
 }

@@ -25,8 +25,8 @@ const CHANGES_READ_MAX: usize = 50;
 
 pub type Stage = (String, Timestamp);
 
-/// In the order of time. Those of the history and the log are left out if the user may not read
-/// them.
+/// Returns a pod's stages in the order of time. The stages from the history and the log are left
+/// out if the user may not read them.
 pub async fn stages(client: &Client, pod: &Pod) -> Result<Vec<Stage>, Failure> {
     let Some(node) = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) else {
         return Err(Failure::unanswered(
@@ -64,8 +64,8 @@ pub async fn stages(client: &Client, pod: &Pod) -> Result<Vec<Stage>, Failure> {
     Ok(stages)
 }
 
-/// Through the node, which servers of release 0.4.0 can do too, or else with the right to read the
-/// pod's log.
+/// Reads a pod's timeline through the node, which servers of release 0.4.0 can do too, or else with
+/// the right to read the pod's log.
 async fn timeline(client: &Client, pod: &Pod, node: &str) -> Result<Timeline, Failure> {
     let uid = encoded(&pod.uid().unwrap_or_default());
     let path = format!("/api/v1/nodes/{}/proxy/pods/{uid}/timeline", encoded(node));

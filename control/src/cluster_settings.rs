@@ -162,7 +162,8 @@ async fn read(storage: &Storage) -> Result<(Record, i64), StoreFailure> {
     ))
 }
 
-/// Also returns the networks that the cluster has without a record: the defaults if it is new.
+/// Reads the record. It also returns the networks that the cluster has without a record, which are
+/// the defaults if the cluster is new.
 async fn read_with_implied(storage: &Storage) -> Result<(Record, i64, Flags), StoreFailure> {
     let (record, revision) = read(storage).await?;
     let find = async |key: &'static str| match storage.get(key).await {

@@ -56,7 +56,7 @@ pub struct Write {
     /// The fields that changed; for a deletion, the whole object.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub before: Value,
-    /// Not stored for a creation. The history of a single object fills it in.
+    /// This is not stored for a creation. The history of a single object fills it in.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub after: Value,
     /// Why the fields are missing.
@@ -71,7 +71,7 @@ pub struct Write {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Provenance {
-    /// Of a deleted object.
+    /// The uid of a deleted object.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) uid: String,
     /// The `managedFields` that the write found, if it changed them or deleted the object.
@@ -157,12 +157,12 @@ pub struct Changes {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Point {
-    /// Before its deletion, or without the last change that was not automatic.
+    /// The object before its deletion, or without the last change that was not automatic.
     #[default]
     Previous,
-    /// As this version left it.
+    /// The object as this version left it.
     At(i64),
-    /// As this version found it.
+    /// The object as this version found it.
     Before(i64),
 }
 

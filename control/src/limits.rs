@@ -19,7 +19,7 @@ pub const STORE_MESSAGE_SIZE_MAX: usize = 512 << 20;
 pub const STORE_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of an attempt on one of several endpoints, before the next is tried.
 pub const STORE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// For TCP alone, across up to a second of round trip.
+/// This timeout is for TCP alone, across up to a second of round trip.
 pub const STORE_CONNECT_TIMEOUT: Duration = Duration::from_millis(1200);
 /// A silent connection to the store is probed after this time, and closed after the same time
 /// again.

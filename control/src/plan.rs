@@ -37,13 +37,13 @@ use crate::secrets;
 /// How the objects will be applied.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// For objects that name none.
+    /// The namespace for objects that name none.
     pub namespace: String,
-    /// By a flag, beside which kubectl refuses other namespaces.
+    /// Whether a flag has given the namespace. kubectl then refuses other namespaces.
     pub is_namespace_given: bool,
     /// `None` infers it.
     pub tool: Option<Tool>,
-    /// For server-side apply.
+    /// The manager for server-side apply.
     pub field_manager: Option<String>,
     pub force_conflicts: bool,
     /// The Helm release in `namespace`.
@@ -98,7 +98,7 @@ pub struct Workload {
     pub title: String,
     pub created: Vec<Placement>,
     pub deleted: Vec<Placement>,
-    /// With the workloads that they make room for.
+    /// The preempted pods, with the workloads that they make room for.
     pub preempted: Vec<(Placement, String)>,
 }
 

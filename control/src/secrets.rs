@@ -14,7 +14,8 @@ const CHANGED: &str = "(hidden, changed)";
 /// A shorter value turns up in texts by chance.
 const DISTINCT_SIZE_MIN: usize = 6;
 
-/// Not the annotations, where tools keep copies or hashes of the values.
+/// These fields of a Secret's metadata may be shown. The annotations may not, since tools keep
+/// copies or hashes of the values there.
 const PUBLIC_METADATA: [&str; 12] = [
     "name",
     "generateName",

@@ -72,9 +72,9 @@ pub struct ControlConfig {
     pub admits_servers: bool,
     /// The store member in this process, if there is one.
     pub member: Option<Arc<dyn LocalMember>>,
-    /// For the resources that it names, replaces the encryption keys in `pki`.
+    /// This replaces the encryption keys in `pki` for the resources that it names.
     pub encryption: Option<crate::storage::encryption::Configuration>,
-    /// Of ServiceAccount tokens.
+    /// The issuer of ServiceAccount tokens.
     pub issuer: Issuer,
     /// Whether the serving certificates of stock kubelets are verified. Those of agents always are.
     pub verifies_kubelets: bool,
@@ -98,7 +98,7 @@ pub struct ControlConfig {
     /// Whether the nodes of a large cluster are asked for fewer heartbeats, which lengthens their
     /// grace period.
     pub stretches_heartbeats: bool,
-    /// Of the history of objects, in bytes. 0 keeps none.
+    /// The largest size of the history of objects, in bytes. 0 keeps none.
     pub history_size_max: usize,
     /// How long the history keeps a record.
     pub history_retention: Duration,
@@ -191,7 +191,7 @@ impl ControlPlane {
         Self::start_with_plugins(config, Vec::new(), storage, leadership)
     }
 
-    /// Like [`Self::start`]. Also runs the [optional admission
+    /// Works like [`Self::start`]. Also runs the [optional admission
     /// plugins](kontiki_auth::admission::OPTIONAL_PLUGINS) of these names.
     ///
     /// # Errors
@@ -281,7 +281,7 @@ impl Startup {
         })
     }
 
-    /// Also returns the address of the main listener.
+    /// Binds the listeners, and returns them with the address of the main one.
     async fn bind_listeners(&self) -> Result<(Vec<TcpListener>, SocketAddr), StartError> {
         let address = self.config.listen;
         let mut listeners = vec![bind(address).await?];
@@ -529,7 +529,7 @@ impl Running {
         self.client.clone()
     }
 
-    /// In-process clients for controllers and scheduler, each with the rights of its role.
+    /// Makes in-process clients for controllers and scheduler, each with the rights of its role.
     pub fn clients(&self) -> ClientFactory {
         self.clients.clone()
     }

@@ -42,8 +42,8 @@ impl fmt::Display for Finding {
 /// What was examined, each with its findings.
 pub type Report = Vec<(&'static str, Vec<Finding>)>;
 
-/// For a machine on which Kontiki is yet to start. It leaves nothing behind, but the kernel may
-/// load modules.
+/// Examines a machine on which Kontiki is yet to start. It leaves nothing behind, but the kernel
+/// may load modules.
 pub fn examine(data_dir: &Path, bridge: &str) -> Report {
     examine_running(data_dir, bridge, &|_| false)
 }

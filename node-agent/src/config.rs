@@ -52,7 +52,7 @@ pub struct AgentConfig {
     pub pod_cidr: Option<Networks>,
     /// How the pods of other nodes are reached.
     pub network: Mode,
-    /// For [`Mode::Cni`].
+    /// These settings are for [`Mode::Cni`].
     pub cni: Cni,
     /// The servers of cluster DNS, instead of the address of its Service.
     pub cluster_dns: Vec<IpAddr>,
@@ -72,7 +72,7 @@ pub struct AgentConfig {
     pub image_collection: Policy,
     /// Additional labels of the Node object.
     pub labels: BTreeMap<String, String>,
-    /// Of a new Node object. An agent cannot change them later.
+    /// The taints of a new Node object. An agent cannot change them later.
     pub taints: Vec<Taint>,
     pub reserved: Vec<Reserved>,
     /// Names or patterns that pods may set besides the safe ones.
@@ -210,7 +210,8 @@ pub enum Mode {
     /// it, else VXLAN.
     #[default]
     Auto,
-    /// Only direct routes, to machines on the same link. Routers must know the way to others.
+    /// The node has only direct routes, to machines on the same link. Routers must know the way to
+    /// others.
     Routes,
     /// Tunnels to all machines.
     Vxlan,

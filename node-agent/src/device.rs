@@ -122,7 +122,7 @@ impl Devices {
         }))
     }
 
-    /// By resource name.
+    /// Reports the counts of devices, by resource name.
     pub(crate) fn counts(&self) -> watch::Receiver<BTreeMap<String, Count>> {
         self.counts.subscribe()
     }

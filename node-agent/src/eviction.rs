@@ -74,13 +74,13 @@ pub(crate) fn priority(pod: &Pod) -> i32 {
 /// What a pod uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodUse {
-    /// Its working set.
+    /// The pod's working set.
     pub memory_bytes: u64,
     pub processes: u64,
     /// Volumes, logs and changed files. `None` while not measured.
     pub disk: Option<DiskUse>,
     pub containers: Vec<ContainerUse>,
-    /// Those of the type `emptyDir` on a disk.
+    /// The volumes of the type `emptyDir` that are on a disk.
     pub volumes: Vec<(String, DiskUse)>,
 }
 
@@ -89,7 +89,7 @@ pub struct ContainerUse {
     pub name: String,
     pub id: String,
     pub memory_bytes: u64,
-    /// Its logs and changed files.
+    /// The container's logs and changed files.
     pub disk: Option<DiskUse>,
 }
 

@@ -83,7 +83,7 @@ pub struct ImageConfig {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PullError {
-    /// Not a valid image reference.
+    /// The name is not a valid image reference.
     #[error("couldn't parse image name \"{reference}\": {what}")]
     InvalidName { reference: String, what: String },
     /// The registry gave no usable response, so the image may or may not exist.

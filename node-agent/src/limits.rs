@@ -33,7 +33,7 @@ pub const RETRY_MAX: Duration = Duration::from_secs(15);
 pub const TERMINATION_MESSAGE_BYTES_MAX: usize = 4096;
 /// The containers of a pod get equal shares of this for their messages, which are truncated to fit.
 pub const POD_TERMINATION_MESSAGES_BYTES_MAX: usize = 12 << 10;
-/// With `FallbackToLogsOnError`: how much of the end of the log becomes the message.
+/// With `FallbackToLogsOnError`, this much of the end of the log becomes the message.
 pub const TERMINATION_LOG_BYTES_MAX: usize = 2048;
 pub const TERMINATION_LOG_LINES_MAX: usize = 80;
 
@@ -57,7 +57,7 @@ pub const LEASE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 pub const LEASE_RESPONSE_TIMEOUT_MIN: Duration = Duration::from_millis(700);
 pub const LEASE_RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 pub const API_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// At a failover, the head start of each server over the next one in the list.
+/// At a failover, each server has this head start over the next one in the list.
 pub(crate) const API_CONNECT_STAGGER: Duration = Duration::from_millis(100);
 pub const API_RETRY_FIRST: Duration = Duration::from_millis(50);
 pub const API_RETRY_MAX: Duration = Duration::from_secs(5);
@@ -230,7 +230,7 @@ pub(crate) const DATA_PLANE_UNATTENDED_MAX: Duration = Duration::from_secs(5 * 6
 pub(crate) const DATA_PLANE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A replaced data plane keeps its idle connections for this long.
 pub(crate) const DATA_PLANE_DRAIN_DELAY: Duration = Duration::from_secs(3);
-/// It ends its remaining requests and WebSockets after this time.
+/// An outgoing data plane ends its remaining requests and WebSockets after this time.
 pub(crate) const DATA_PLANE_DRAIN_MAX: Duration = Duration::from_secs(60 * 60);
 /// A previous data plane that does not hand its sockets over in this time is killed.
 pub(crate) const DATA_PLANE_HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -285,7 +285,7 @@ pub const DNS_ALIASES_MAX: usize = 8;
 pub const DNS_QUERIES_MAX: usize = 1024;
 /// DNS connections over TCP at once. Further ones wait.
 pub const DNS_CONNECTIONS_MAX: usize = 256;
-/// Those from one address. Further ones are closed.
+/// The most connections from one address. Further ones are closed.
 pub(crate) const DNS_CONNECTIONS_PER_CLIENT_MAX: usize = 128;
 /// An idle DNS connection is closed after this time.
 pub const DNS_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -297,7 +297,7 @@ pub(crate) const DNS_HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 pub const DNS_ROUNDS: usize = 2;
 /// Answers of the node's resolvers that are kept. When full, all are forgotten.
 pub const DNS_CACHE_ENTRIES_MAX: usize = 10_000;
-/// They are kept at most this long, whatever their lifetime is.
+/// Cached answers are kept at most this long, whatever their lifetime is.
 pub const DNS_CACHE_TTL_MAX_S: u32 = 30;
 
 /// Attempts to open a path while files are being renamed. A pod that does nothing else could
@@ -473,15 +473,15 @@ pub const GUEST_TIMEOUTS: Timeouts = Timeouts {
 /// Reviews of tokens and permissions in flight. More wait, so that a flood cannot delay the agent's
 /// other requests.
 pub const REVIEWS_AT_ONCE: usize = 2;
-/// For the reviews of one request, with the wait. After it, the answer is 503.
+/// The reviews of one request may take this long, with the wait. After that, the answer is 503.
 pub const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the certificate of a client with a stream, such as `exec`, is checked again.
 pub const CERTIFICATE_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// For the containers of a deleted Node to stop; then they are killed. The cluster replaces their
-/// pods after 40 seconds.
+/// The containers of a deleted Node get this long to stop. Then they are killed. The cluster
+/// replaces their pods after 40 seconds.
 pub const LOCK_OUT_GRACE: Duration = Duration::from_secs(10);
-/// For the file systems of all claims to tell their usage. After it, a page of metrics goes
-/// without.
+/// The file systems of all claims get this long to tell their usage. After that, a page of metrics
+/// goes without them.
 pub const VOLUME_STATS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long `/stats/summary` repeats what a pod has on disk, before it walks its files again.
 pub(crate) const DISK_USAGE_AGE_MAX: Duration = Duration::from_secs(60);

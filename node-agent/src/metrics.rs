@@ -56,7 +56,7 @@ pub(crate) static SERVICE_RULES: Metric<0> = Metric::histogram(
     [],
     &exponential::<15>(0.001, 2.0),
 );
-/// For the program, which renews the certificate.
+/// This metric is for the program, which renews the certificate.
 pub static RENEWAL_ERRORS: Metric<0> = Metric::counter(
     "kubelet_certificate_manager_client_expiration_renew_errors",
     "Failed attempts to renew the node's certificate.",

@@ -18,7 +18,7 @@ const FATAL: &str = "fatal";
 pub(crate) struct Panic(String);
 
 impl Panic {
-    /// Of the Event that reports it.
+    /// The reason of the Event that reports it.
     pub(crate) const REASON: &str = "InternalError";
 
     fn new(payload: Box<dyn Any + Send>) -> Self {
@@ -37,7 +37,7 @@ pub(crate) fn contain<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
     catch_unwind(AssertUnwindSafe(work)).map_err(Panic::new)
 }
 
-/// Like [`contain`].
+/// Works like [`contain`].
 pub(crate) fn contain_async<T>(
     work: impl Future<Output = T>,
 ) -> impl Future<Output = Result<T, Panic>> {

@@ -23,9 +23,9 @@ use kontiki_rules::network::octets;
 
 use self::machine::{Machine, PORT, Site};
 
-/// For what should work.
+/// The wait for what should work.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// For what should not.
+/// The wait for what should not work.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Sends data that fills the longest packets, and checks that the other pod sees the sender's own

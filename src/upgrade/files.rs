@@ -32,7 +32,7 @@ pub enum Entry {
     Verdict,
     /// Why the last trial has failed.
     Failure,
-    /// It exists from the start of an installation until its success.
+    /// This entry exists from the start of an installation until its success.
     Installing,
 }
 

@@ -26,7 +26,7 @@ pub enum Owner {
     Dpkg {
         package: String,
     },
-    /// It is `install.sh`, which does not mind if only the program is replaced.
+    /// The owner is `install.sh`, which does not mind if only the program is replaced.
     Installer {
         prefix: PathBuf,
     },

@@ -189,7 +189,7 @@ impl Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
     Grant(LeaseId),
-    /// It may change what a caller is permitted to do.
+    /// The command may change what a caller is permitted to do.
     Auth,
     Other,
 }

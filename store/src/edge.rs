@@ -107,7 +107,7 @@ pub fn surface(member: Member, config: EdgeConfig) -> Surface {
     )
 }
 
-/// Only the gRPC services, for a client port next to a separate HTTP port.
+/// Serves only the gRPC services, for a client port next to a separate HTTP port.
 pub fn grpc_surface(member: Member, config: EdgeConfig) -> Surface {
     let edge = Edge::new(member, config);
     Surface::new(
@@ -116,7 +116,7 @@ pub fn grpc_surface(member: Member, config: EdgeConfig) -> Surface {
     )
 }
 
-/// Only the HTTP endpoints (`--listen-client-http-urls`). The client port then serves
+/// Serves only the HTTP endpoints (`--listen-client-http-urls`). The client port then serves
 /// [`grpc_surface`].
 pub fn http_router(member: Member, config: EdgeConfig) -> axum::Router {
     let edge = Edge::new(member, config);
@@ -124,7 +124,7 @@ pub fn http_router(member: Member, config: EdgeConfig) -> axum::Router {
     browser::with_origin_check(&edge.clone(), http::client_routes(edge, grpc))
 }
 
-/// Only `/metrics` and the health probes (`--listen-metrics-urls`).
+/// Serves only `/metrics` and the health probes (`--listen-metrics-urls`).
 pub fn metrics_router(member: Member, config: EdgeConfig) -> axum::Router {
     http::metrics_routes(Edge::new(member, config))
 }
@@ -138,7 +138,7 @@ pub fn metrics_text(
     move || edge.metrics_text()
 }
 
-/// Only the gRPC services, as a router. Callers are subject to authentication.
+/// Returns only the gRPC services, as a router. Callers are subject to authentication.
 pub fn grpc(member: Member, config: EdgeConfig) -> Routes {
     Edge::new(member, config).grpc()
 }

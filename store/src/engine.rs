@@ -150,7 +150,7 @@ impl Engine {
         self.db.write(&batch)
     }
 
-    /// Like [`Engine::write`], but ends the process on an error: the database accepts no more
+    /// Works like [`Engine::write`], but ends the process on an error: the database accepts no more
     /// writes after one, and the next start replays what it has lost from the log.
     pub(crate) fn write_or_exit(&self, batch: Batch) {
         if let Err(error) = self.write(batch).map_err(|error| self.exit_if_full(error)) {

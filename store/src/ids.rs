@@ -51,7 +51,8 @@ impl From<u64> for MemberId {
     }
 }
 
-/// As etcd: the first eight bytes of SHA-1 over the sorted peer URLs and the cluster token.
+/// Derives an ID as etcd does. It is the first eight bytes of SHA-1 over the sorted peer URLs and
+/// the cluster token.
 pub fn member_id(sorted_peer_urls: &[String], token: &str) -> MemberId {
     let mut hash = Sha1::new();
     sorted_peer_urls.iter().for_each(|url| hash.update(url));

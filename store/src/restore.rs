@@ -113,7 +113,7 @@ pub fn restore(restore: &Restore) -> Result<Restored, RestoreError> {
     restore_from(restore, &file)
 }
 
-/// Like [`restore`], with `snapshot` in place of the file.
+/// Works like [`restore`], with `snapshot` in place of the file.
 ///
 /// # Errors
 /// As [`restore`].

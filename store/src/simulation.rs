@@ -57,7 +57,7 @@ use self::plan::{Plan, Workload};
 pub(crate) use self::planted::{Bug, is_planted};
 use self::timeline::Timeline;
 
-/// As in the program. Runs are slower with glibc's allocator.
+/// The allocator is that of the program. Runs are slower with glibc's allocator.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

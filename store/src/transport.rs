@@ -37,11 +37,11 @@ pub use self::server::Deferred;
 /// The connection that a message uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Lane {
-    /// For small, urgent messages.
+    /// This lane is for small, urgent messages.
     Control,
-    /// For replication.
+    /// This lane is for replication.
     Append,
-    /// For large or slow messages.
+    /// This lane is for large or slow messages.
     Bulk,
 }
 
@@ -80,7 +80,7 @@ pub enum Kind {
     Moved,
     /// The last entry on the leader's disk. It has no response.
     Synced,
-    /// In place of a `SnapshotChunk` that the receiver may have.
+    /// This is sent in place of a `SnapshotChunk` that the receiver may have.
     SnapshotDigest,
     /// A `KeepAlive` for many leases.
     Renewals,

@@ -18,7 +18,7 @@ async fn run(variable_name: &str) {
     }
 }
 
-/// It sends no valid `:authority`.
+/// That release sends no valid `:authority`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn release_3_5_0_uses_a_store() {
     run("KONTIKI_ETCD_GO_SAMPLE").await;

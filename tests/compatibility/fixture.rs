@@ -53,7 +53,7 @@ impl Recording {
         all
     }
 
-    /// Those that have this archive; there is at least one.
+    /// Returns the recordings that have this archive. There is at least one.
     pub fn with(archive: &str) -> Vec<Self> {
         let found = Vec::from_iter(
             Self::all()

@@ -11,7 +11,7 @@ use super::old_data::use_cluster;
 use crate::support::machines::{Machine, Network};
 use crate::support::{KONTIKI, text};
 
-/// In the order of their addresses.
+/// The machines, in the order of their addresses.
 const NAMES: [&str; 3] = ["first", "second", "third"];
 /// The records grow older every day.
 const KEEP_HISTORY: &str = "--history-retention 100000h";

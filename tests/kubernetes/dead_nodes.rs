@@ -74,7 +74,7 @@ fn a_partitioned_node_is_replaced() {
     );
 }
 
-/// Its pods do not notice.
+/// The node's pods do not notice.
 #[test]
 fn a_node_with_a_frozen_agent_is_replaced() {
     trials(

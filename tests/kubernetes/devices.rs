@@ -130,7 +130,8 @@ fn each_device_of_a_plugin_has_one_pod() {
     dev.stop();
 }
 
-/// Of the shape that `nvidia-ctk cdi generate` writes. The hook reads the state as its hooks do.
+/// A specification of the shape that `nvidia-ctk cdi generate` writes. The hook reads the state as
+/// its hooks do.
 const SPECIFICATION: &str = r#"---
 cdiVersion: 0.7.0
 kind: example.com/widget

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::support::dev::Dev;
 use crate::support::{KONTIKI, Kubectl, text};
 
-/// Only the proxy knows it.
+/// Only the proxy knows this host.
 const HOST: &str = "id.invalid";
 
 fn head(stream: impl std::io::Read) -> String {

@@ -283,7 +283,7 @@ fn run_a_webhook(server: &Machine) {
     );
 }
 
-/// Without a token, and with a certificate that is about to expire.
+/// Renews without a token, and with a certificate that is about to expire.
 fn renew(server: &Machine, stock: &Machine) {
     stock.succeed(
         "pkill -x kubelet; while pgrep -x kubelet; do sleep 0.1; done; rm /var/lib/kubelet/pki/kubelet-client-*",

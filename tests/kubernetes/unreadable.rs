@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::support::store::{StoreCluster, etcd};
 use crate::support::{succeed, text};
 
-/// In the body of each object. It is valid base64.
+/// This text is in the body of each object. It is valid base64.
 const MARKER: &str = "NeverInTheLog000";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 

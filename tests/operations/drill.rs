@@ -94,7 +94,7 @@ fn the_printed_remedies_lead_back_to_health_and_nothing_is_lost() {
     }
 }
 
-/// For xtask, which shows no output of a test that passes.
+/// Records a line for xtask, which shows no output of a test that passes.
 fn record(line: &str) {
     if let Some(path) = std::env::var_os("KONTIKI_DRILL_GAPS") {
         let file = std::fs::File::options()

@@ -12,7 +12,7 @@ use crate::support::{await_eq, text, wait_for};
 const NAMES: [&str; 3] = ["first", "second", "third"];
 const PASSWORD: &str = "correct-horse-battery";
 
-/// With a BOM and CRLF. The disk is shared, and may be almost full.
+/// A file with a BOM and CRLF. The disk is shared, and may be almost full.
 const CONFIG: &str = "\u{feff}cgroup-parent: CGROUP\r
 image: {busybox: IMAGE}\r
 manifests: HOME/manifests\r

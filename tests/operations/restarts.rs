@@ -16,7 +16,7 @@ use crate::support::{await_eq, wait_for};
 const UP: &str = "kontiki up --node-grace 300";
 const HEALTH_PORT: u16 = 30999;
 const GATEWAY_PORT: u16 = 30998;
-/// Of these two ports.
+/// The statuses of these two ports.
 const STATUSES: &str = "200 404";
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -128,7 +128,7 @@ fn requests_go_on_while_the_agent_is_stopped_killed_or_without_a_server() {
     assert_eq!(pids(&machine, "data-plane"), [""; 0]);
 }
 
-/// Of the processes that run this subcommand.
+/// Returns the IDs of the processes that run this subcommand.
 fn pids(machine: &Machine, subcommand: &str) -> Vec<String> {
     let list = format!(
         "cd /proc; for pid in [0-9]*; do \

@@ -37,8 +37,8 @@ const LOADS: [&str; 14] = [
     "restart",
 ];
 
-/// For the members that a benchmark starts. An election that no fault has caused would count as
-/// errors of a load.
+/// These flags are for the members that a benchmark starts. An election that no fault has caused
+/// would count as errors of a load.
 const STEADY_LEADER: [(&str, &str); 3] = [
     ("ETCD_HEARTBEAT_INTERVAL", "100"),
     ("ETCD_ELECTION_TIMEOUT", "1500"),

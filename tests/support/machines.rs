@@ -14,7 +14,7 @@ use super::{KONTIKI, Process, poll, print_logs, succeed, text, wait_for};
 use kontiki_bench::netns::Link;
 pub use kontiki_bench::netns::Network;
 
-/// On a server.
+/// The administrator's kubeconfig on a server.
 pub const KUBECONFIG: &str = "/var/lib/kontiki/server/admin.kubeconfig";
 
 const NO_DISK_THRESHOLDS: &str =
@@ -217,7 +217,7 @@ impl Machine {
         assert!(poll(TIMEOUT, is_reached).is_some(), "{:#}", self.status().1);
     }
 
-    /// On a server: waits until a node has joined and takes pods.
+    /// Waits on a server until a node has joined and takes pods.
     pub fn await_node(&self, node: &str) {
         let taints = r#"{.spec.taints[?(@.effect!="PreferNoSchedule")]}"#;
         let get =

@@ -16,7 +16,7 @@ use super::{client, text, wait_for};
 
 const GUIDE: &str = include_str!("../../docs/guide/application.md");
 const HOST: &str = "visits.example.com";
-/// Between two visits to a machine.
+/// The time between two visits to a machine.
 const PACE: Duration = Duration::from_millis(100);
 /// Enough to reach each web server.
 const VISITS_AWAITED: usize = 10;
@@ -30,7 +30,7 @@ pub fn commands(heading: &str) -> String {
     format!("set -eu; export KUBECONFIG={KUBECONFIG}\n{block}")
 }
 
-/// On a running cluster, as the guide says. The first machine keeps the certificate.
+/// Deploys on a running cluster, as the guide says. The first machine keeps the certificate.
 pub fn deploy(machines: &[Machine]) {
     deploy_in("default", machines);
 }

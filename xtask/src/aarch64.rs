@@ -105,7 +105,8 @@ fn cargo_with_library(subcommand: &str) -> Result<Option<Command>, Failure> {
     Ok(Some(cargo(subcommand)))
 }
 
-/// From conda-forge. Its mirrors may lack the compiled library that fits this compiler exactly.
+/// Gets a toolchain from conda-forge. Its mirrors may lack the compiled library that fits this
+/// compiler exactly.
 fn toolchain_with_sources() -> Option<PathBuf> {
     let home = cache().join(format!("rust-{RUST_VERSION}"));
     if !home.join("lib/rustlib/src").is_dir() {

@@ -42,7 +42,7 @@ struct Comparison {
     /// Instead of those that would be built.
     program: Option<PathBuf>,
     etcd: Option<PathBuf>,
-    /// For `kontiki bench`.
+    /// The arguments for `kontiki bench`.
     rest: Vec<String>,
 }
 
@@ -130,7 +130,8 @@ impl Comparison {
         Ok(from_kontiki_bench(&read(&report.join("results.json"))?))
     }
 
-    /// Those that were given, with defaults for the others. Loads have to come first.
+    /// Returns the arguments that were given, with defaults for the others. Loads have to come
+    /// first.
     fn arguments(&self) -> Vec<String> {
         let has_loads = self.rest.first().is_some_and(|word| !word.starts_with('-'));
         let loads = if has_loads { &[] } else { LOADS };

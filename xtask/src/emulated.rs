@@ -16,7 +16,7 @@ use crate::vm::machine::{self, Architecture, Machine};
 use crate::vm::{Scratch, quietly};
 use crate::{aarch64, rootfs, setup};
 
-/// Beside the base system.
+/// The packages beside the base system.
 const PACKAGES: &str =
     "--include=linux-image-cloud-arm64,busybox-static,kubernetes-client,libstdc++6";
 const SCRIPT: &str = include_str!("dist/try-tarball.sh");

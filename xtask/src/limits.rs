@@ -32,7 +32,7 @@ struct Constant {
     expression: String,
 }
 
-/// By name.
+/// The constants, by name.
 #[derive(Default)]
 struct Constants(BTreeMap<String, Vec<Constant>>);
 

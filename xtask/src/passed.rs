@@ -24,7 +24,7 @@ pub const NODE_AGENT: &[&str] = &[
 ];
 /// Everything but the manual. The packages contain README.md.
 pub const PROGRAM: &[&str] = &[":!docs", ":!ARCHITECTURE.md", ":!CONTRIBUTING.md"];
-/// With the manual, which some tests read.
+/// The whole tree, with the manual, which some tests read.
 pub const TREE: &[&str] = &["."];
 
 /// A tool that is not installed prints nothing.

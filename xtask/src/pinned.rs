@@ -20,9 +20,9 @@ pub struct Release {
 
 struct Pinned {
     package: &'static str,
-    /// In the package's `usr/bin`.
+    /// The name in the package's `usr/bin`.
     file: &'static str,
-    /// In [`tools`].
+    /// The name in [`tools`].
     name: &'static str,
 }
 

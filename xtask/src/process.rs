@@ -59,7 +59,7 @@ pub fn output(command: &mut Command) -> Result<String, Failure> {
     }
 }
 
-/// Like [`run`], and reports the time.
+/// Works like [`run`], and reports the time.
 pub fn timed(what: &str, command: &mut Command) -> Result<(), Failure> {
     step(what);
     let start = Instant::now();

@@ -51,7 +51,7 @@ pub fn build() -> Result<Vec<Program>, Failure> {
     }
 }
 
-/// Like [`build`], but only the test programs in whose titles one of the filters can occur.
+/// Works like [`build`], but only the test programs in whose titles one of the filters can occur.
 pub fn build_matching(filters: &[&str]) -> Result<Vec<Program>, Failure> {
     let mut programs = Vec::new();
     for arguments in targets::arguments(&matching(filters)?) {

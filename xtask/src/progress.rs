@@ -14,7 +14,7 @@ use crate::process::{Failure, cargo, cargo_for_debug_build, output};
 const TERMINAL_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const CLEAR_LINE: &str = "\r\x1b[K";
-/// Its build script compiles RocksDB.
+/// The build script of this package compiles RocksDB.
 const STORE: &str = "kontiki-store";
 
 #[derive(Debug, Default)]

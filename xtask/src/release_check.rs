@@ -15,10 +15,10 @@ use crate::{dist, setup};
 
 const USAGE: &str = "usage: cargo xtask release-check [--list | NAME…]";
 
-/// In a command, it stands for the path of this tree's release build.
+/// In a command, this word stands for the path of this tree's release build.
 const RELEASE: &str = "RELEASE";
 
-/// Those that find most in the least time come first. CONTRIBUTING.md lists them too.
+/// The suites that find most in the least time come first. CONTRIBUTING.md lists them too.
 const SUITES: &[Suite] = &[
     suite("ci", "ci", TREE),
     suite("public-items", "public-items", PROGRAM),

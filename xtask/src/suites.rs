@@ -11,7 +11,7 @@ use crate::process::{Failure, cache, create_dir, entries, registry_source, run, 
 use crate::{pinned, setup};
 
 const ETCD_CLIENT_VERSION: &str = "0.21.1";
-/// Its test programs, and the environment variables through which
+/// The suite's test programs, and the environment variables through which
 /// `tests/store/etcd_client_suite.rs` finds them.
 const ETCD_CLIENT_PROGRAMS: [(&str, &str); 2] = [
     ("client", "KONTIKI_ETCD_CLIENT_TESTS"),

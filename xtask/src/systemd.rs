@@ -13,7 +13,7 @@ use crate::vm::machine::{Architecture, Machine};
 use crate::vm::{Scratch, guest, machine, quietly};
 use crate::{dist, programs, rootfs, setup};
 
-/// Beside the base system. The network is managed as in Debian's cloud images.
+/// The packages beside the base system. The network is managed as in Debian's cloud images.
 const PACKAGES: &str = "--include=linux-image-cloud-amd64,systemd,systemd-sysv,systemd-resolved,dbus,ca-certificates,libstdc++6,\
     dbus-user-session,libpam-systemd,uidmap,slirp4netns";
 /// Size of the disk. The file is sparse.

@@ -3,10 +3,10 @@
 #[derive(Debug, PartialEq)]
 pub enum Verdict {
     Passed,
-    /// Not run, because it has passed with the same inputs; see [`crate::passed`].
+    /// The suite was not run, because it has passed with the same inputs. See [`crate::passed`].
     Unchanged,
-    /// With the reason.
+    /// The test was skipped for this reason.
     Skipped(String),
-    /// With the test's output.
+    /// The test has failed with this output.
     Failed(String),
 }

@@ -44,8 +44,8 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     run(&kernel, rest)
 }
 
-/// Like [`test()`], but skips machines whose package sources have no such kernel (Ubuntu, other
-/// Debian releases).
+/// Works like [`test()`], but skips machines whose package sources have no such kernel (Ubuntu,
+/// other Debian releases).
 pub fn test_where_possible() -> Result<Verdict, Failure> {
     if std::env::consts::ARCH != "x86_64" {
         return Ok(Verdict::Skipped("it needs an x86-64 machine".to_owned()));

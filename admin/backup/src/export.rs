@@ -90,7 +90,7 @@ impl Arguments {
     }
 }
 
-/// Under kubeadm's names.
+/// Returns the files of the keys, under kubeadm's names.
 fn key_files(keys: &Keys) -> Result<Vec<(&'static str, String)>> {
     let text = |name: &str| {
         keys.get(name)

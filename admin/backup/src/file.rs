@@ -41,10 +41,10 @@ pub(crate) struct Manifest {
     pub revision: i64,
     pub release: String,
     pub member: String,
-    /// Its identity, which release 0.2.0 did not record.
+    /// The identity of the cluster, which release 0.2.0 did not record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// Of the data directory.
+    /// The format of the data directory.
     pub data_format: u16,
     snapshot_bytes: u64,
     keys_bytes: u64,

@@ -39,7 +39,7 @@ pub(crate) struct Entry {
     time: String,
     bytes: u64,
     member: String,
-    /// Its UID.
+    /// The UID of the cluster.
     cluster: Option<String>,
     revision: Option<i64>,
     release: Option<String>,

@@ -29,12 +29,12 @@ use super::source::{Choice, Input};
 use super::swap;
 use crate::IsForeign;
 
-/// In a node agent's directory: the credentials that it had in another cluster.
+/// This file in a node agent's directory has the credentials that the agent had in another cluster.
 pub const FORMER_CREDENTIALS: &str = "agent.kubeconfig.before-restore";
 
 /// More than any cluster writes in the long run.
 const REVISIONS_PER_MS: i64 = 100;
-/// For a clock that is behind.
+/// The revision is raised by this much for a clock that is behind.
 const BUMP_WITHOUT_CLOCK: i64 = 1_000_000_000;
 
 #[derive(clap::Args, Clone, Debug)]

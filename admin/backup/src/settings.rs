@@ -99,7 +99,8 @@ impl Destination {
             .unwrap_or_else(|| data_dir.join("backups"))
     }
 
-    /// Without what an editor adds, so that the passphrase can be typed into a new file.
+    /// Reads the passphrase without what an editor adds, so that the passphrase can be typed into a
+    /// new file.
     pub(super) fn passphrase(&self) -> Result<Option<Vec<u8>>> {
         let Some(file) = &self.backup_passphrase_file else {
             return Ok(None);

@@ -22,7 +22,7 @@ use super::restore::unpack;
 use super::settings::Destination;
 use super::source::{Choice, Input};
 
-/// Of the member in the scratch directory, which has no listener.
+/// The name of the member in the scratch directory, which has no listener.
 const NAME: &str = "verify";
 const PEER_URL: &str = "unix://verify:0";
 

@@ -30,6 +30,6 @@ impl Source {
 #[derive(Default)]
 pub(crate) struct Target {
     pub served: Vec<Resource>,
-    /// Of the kinds that the source has objects of, and the ServiceCIDRs.
+    /// The target's objects of the kinds that the source has objects of, and its ServiceCIDRs.
     pub objects: Objects,
 }

@@ -160,7 +160,7 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    /// Of a kind without a group, such as `Service`.
+    /// Makes the key of an object of a kind without a group, such as `Service`.
     pub(crate) fn core(kind: &str, namespace: Option<&str>, name: &str) -> Self {
         Self {
             kind: kind.to_owned(),

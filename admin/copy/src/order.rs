@@ -15,16 +15,18 @@ pub(crate) enum Stage {
     Definitions,
     /// Early, so that the controllers' caches have them when their owners arrive.
     Revisions,
-    /// Before their token Secrets, which would be deleted, and before bindings and claims.
+    /// These come before their token Secrets, which would be deleted, and before bindings and
+    /// claims.
     AccountsAndClasses,
     Configuration,
     Volumes,
     Claims,
     Services,
-    /// After the others, so that they are not given what one of those is about to ask for.
+    /// These come after the other Services, so that they are not given an address that another is
+    /// about to ask for.
     ReaddressedServices,
-    /// After the claims, which may be older than the limits, and before the pods, which get
-    /// defaults from them.
+    /// These come after the claims, which may be older than the limits, and before the pods, which
+    /// get defaults from them.
     LimitRanges,
     CustomResources,
     OwnedWorkloads,

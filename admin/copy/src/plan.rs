@@ -22,7 +22,7 @@ pub(crate) const FIELD_MANAGER: &str = "kontiki-import";
 #[derive(Default)]
 pub(crate) struct Decisions {
     pub cluster: String,
-    /// In the order of their stages.
+    /// The steps are in the order of their stages.
     pub steps: Vec<Step>,
     /// The uid in the target for each uid in the source, of what an earlier run has copied.
     pub uids: BTreeMap<String, String>,
@@ -37,9 +37,9 @@ pub(crate) struct Step {
     pub stage: Stage,
     pub action: Action,
     pub copy: Object,
-    /// Of the original.
+    /// The uid of the original.
     pub uid: String,
-    /// Those that are copied too, with their uids in the source.
+    /// The owners that are copied too, with their uids in the source.
     pub owners: Vec<OwnerReference>,
     pub managers: Vec<ManagedFieldsEntry>,
 }
@@ -189,7 +189,8 @@ fn is_outdated(present: &Object, original: &Object) -> bool {
     !original.is_revision() && !mark::is_current(present, original)
 }
 
-/// With them, a later server-side apply, such as Helm's, meets no conflict and removes old fields.
+/// Returns the managers for a copy. With them, a later server-side apply, such as Helm's, meets no
+/// conflict and removes old fields.
 fn managers(original: &Object) -> Vec<ManagedFieldsEntry> {
     let entries = original.metadata.managed_fields.iter().flatten();
     entries

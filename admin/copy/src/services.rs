@@ -124,7 +124,7 @@ pub(crate) fn give_up(service: &mut Object, field: &str) -> Vec<Change> {
     ports.map(|port| port.remove_from(service)).collect()
 }
 
-/// Without the `None` of a headless Service.
+/// Returns the addresses of a Service, without the `None` of a headless Service.
 fn cluster_ips(service: &Object) -> Vec<String> {
     let spec: ServiceSpec = service.spec();
     let mut addresses = spec.cluster_ips.unwrap_or_default();
@@ -153,7 +153,7 @@ fn keep_addresses(service: &mut Object, present: &Object) {
 
 struct NodePort {
     number: i32,
-    /// In `spec.ports`. The port of the health check has none.
+    /// The position in `spec.ports`. The port of the health check has none.
     index: Option<usize>,
 }
 
@@ -171,7 +171,7 @@ fn node_ports(service: &Object) -> Vec<NodePort> {
 }
 
 impl NodePort {
-    /// As the cause of a refusal names it.
+    /// Returns the path of the field, as the cause of a refusal names it.
     fn field(&self) -> String {
         match self.index {
             Some(index) => format!("spec.ports[{index}].nodePort"),

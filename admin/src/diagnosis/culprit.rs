@@ -12,7 +12,7 @@ const CLOCK_SLACK: SignedDuration = SignedDuration::from_secs(2);
 #[derive(Clone, Debug)]
 pub(super) enum Suspect {
     Deleted(Name),
-    /// From a Secret or a ConfigMap.
+    /// A key was removed from a Secret or a ConfigMap.
     KeyRemoved(Name, String),
     /// Created, or changed below a JSON pointer.
     Touched(Name, &'static str),

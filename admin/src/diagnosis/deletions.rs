@@ -8,7 +8,7 @@ use super::snapshot::{Snapshot, condition, name_of};
 use super::{Cause, Finding, Trouble, claims};
 use crate::text::age;
 
-/// From the end of the grace period.
+/// A deletion may take this long, counted from the end of the grace period.
 const DELETION_MAX_S: i64 = 30;
 const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 

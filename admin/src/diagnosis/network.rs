@@ -27,7 +27,8 @@ type Webhook<'a> = admissionregistration_v1::ValidatingWebhook<'a>;
 /// Pods and workloads by namespace and one label of their pods.
 struct Labelled<'a>(HashMap<(&'a str, &'a str, &'a str), Vec<&'a Value>>);
 
-/// Also notes on the findings so far which Services and Ingresses suffer from them.
+/// Adds the findings about the network. It also notes on the earlier findings which Services and
+/// Ingresses suffer from them.
 pub(super) fn add_findings(snapshot: &Snapshot, findings: &mut Vec<Finding>) {
     let labelled = Labelled::new(snapshot);
     let spread = |findings: &mut Vec<Finding>, causes: &[Name], effect: Name| {
@@ -299,7 +300,7 @@ pub(super) fn webhook_namespaces(snapshot: &Snapshot) -> BTreeSet<String> {
         .collect()
 }
 
-/// For a workload whose pods were refused with this message.
+/// Describes the trouble for a workload whose pods were refused with this message.
 pub(super) fn dead_webhook(snapshot: &Snapshot, name: &str, message: &str) -> Trouble {
     let found = all_webhooks(snapshot).find(|(_, webhook)| webhook.name() == name);
     let (why, suspects) = found.map_or((None, Vec::new()), |(configuration, webhook)| {

@@ -28,7 +28,7 @@ pub(super) fn is_ready(pod: &Value) -> bool {
     condition(pod, "Ready", "True").is_some() && !is_deleted(pod)
 }
 
-/// Of a healthy pod, only what Services and claims ask about.
+/// Keeps only the parts of a healthy pod that Services and claims ask about.
 pub(super) fn slimmed(mut pod: Value) -> Value {
     let view = core_v1::Pod::of(&pod);
     let has_restarted = statuses(view).any(|status| status.restart_count() > 0);
@@ -314,7 +314,7 @@ fn unready(
     ))
 }
 
-/// For a pod whose containers say nothing.
+/// Finds the trouble for a pod whose containers say nothing.
 fn stuck(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trouble> {
     let json = pod.json();
     if is_ready(json) {

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::Name;
 
-/// By namespace and name. Each has its `kind`.
+/// Objects by namespace and name. Each has its `kind`.
 type Objects = BTreeMap<(String, String), Value>;
 
 #[derive(Default)]
@@ -17,11 +17,12 @@ pub(super) struct Snapshot {
     pub now: Timestamp,
     /// The namespaces that were read. An empty one stands for all.
     pub scope: BTreeSet<String>,
-    /// By kind. One that could not be listed is absent, so nothing is concluded from it.
+    /// The objects of each kind. A kind that could not be listed is absent, so nothing is concluded
+    /// from it.
     objects: BTreeMap<String, Objects>,
     /// The warnings about each uid.
     warnings: HashMap<String, Vec<Value>>,
-    /// By users, oldest first.
+    /// The changes that users have made, the oldest first.
     pub changes: Vec<Change>,
     /// Objects of other kinds that are being deleted, each with its collection.
     pub deleting: Vec<(String, Value)>,
@@ -151,7 +152,8 @@ pub(super) fn time(text: Option<&str>) -> Option<Timestamp> {
     text?.parse().ok()
 }
 
-/// Of any kind: their conditions have these fields in common with a pod's.
+/// Finds a condition of an object of any kind. All conditions have these fields in common with a
+/// pod's.
 pub(super) fn condition<'a>(
     object: &'a Value,
     name: &str,

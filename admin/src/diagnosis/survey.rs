@@ -19,7 +19,7 @@ use crate::api::{self, Failure};
 use crate::history;
 
 const PAGE_SIZE: &str = "500";
-/// So many of the latest deletions of other kinds are checked for a stuck finalizer.
+/// This many of the latest deletions of other kinds are checked for a stuck finalizer.
 const DELETIONS_MAX: usize = 20;
 const JSON: &str = "application/json";
 const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
@@ -54,7 +54,7 @@ static SOURCES: LazyLock<[Source; 19]> = LazyLock::new(|| {
     ]
     .map(Source::of)
 });
-/// Only their names, and only for the certificates of Ingresses.
+/// Only the names of Secrets are read, and only for the certificates of Ingresses.
 static SECRETS: LazyLock<Source> = LazyLock::new(|| Source::of("Secret"));
 
 impl Source {
@@ -238,7 +238,8 @@ fn slimmed(kind: &str, mut object: Value) -> Value {
     }
 }
 
-/// Also those outside the namespace: a class or a webhook breaks things in all.
+/// Reads the changes, also those outside the namespace: a class or a webhook breaks things in every
+/// namespace.
 async fn changes(client: &Client, namespace: &str) -> Result<Vec<Change>, Failure> {
     let mut changes = Vec::new();
     for namespace in BTreeSet::from([namespace, ""]) {

@@ -77,7 +77,7 @@ pub(super) struct Draft {
     /// The JSON with which it was opened.
     pub shown: String,
     pub text: String,
-    /// Of the object that was opened.
+    /// The uid of the object that was opened.
     pub uid: String,
 }
 
@@ -118,7 +118,7 @@ impl Draft {
         Ok(Edit { shown, edited })
     }
 
-    /// Also returns the fingerprint of the object for which the plan holds.
+    /// Plans the draft, and returns the plan with the fingerprint of the object for which it holds.
     pub(super) async fn plan(
         &self,
         client: &Client,

@@ -42,8 +42,8 @@ fn attributes(tag: &str) -> String {
     parts.chunks(2).map(attribute).collect()
 }
 
-/// For what a link or a form sends back, which must not change. JSON and YAML can hold other control
-/// characters only as escapes, so those do not occur in it.
+/// Prepares text for what a link or a form sends back, which must not change. JSON and YAML can
+/// hold other control characters only as escapes, so those do not occur in it.
 fn field(text: &str) -> String {
     if is_plain(text) {
         return text.to_owned();

@@ -30,7 +30,7 @@ pub(super) struct Item {
     /// A word or two, and what more there is to say.
     pub status: String,
     pub message: String,
-    /// Of replicas, completions or containers.
+    /// The ready number of replicas, completions or containers.
     pub ready: i64,
     pub wanted: i64,
     pub restarts: i64,

@@ -48,7 +48,7 @@ struct App {
     client: kube::Client,
     /// Every page names it.
     cluster: String,
-    /// Of the kubeconfig's context.
+    /// The namespace of the kubeconfig's context.
     namespace: String,
     gate: gate::Gate,
     model: model::Model,
@@ -73,7 +73,8 @@ impl View {
         Self::bind_named(config.cluster_url.to_string(), port, config, drill).await
     }
 
-    /// For a `config` whose URL does not tell the `cluster`, such as that of a proxy.
+    /// Binds the view for a `config` whose URL does not tell the `cluster`, such as that of a
+    /// proxy.
     pub async fn bind_named(
         cluster: String,
         port: u16,

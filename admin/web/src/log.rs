@@ -21,14 +21,14 @@ pub(super) struct Source {
     pub namespace: String,
     pub pod: String,
     pub container: String,
-    /// That of the run before the last restart.
+    /// Whether this is the log of the run before the last restart.
     pub is_previous: bool,
-    /// In lower case. Only lines that contain it are shown.
+    /// The filter is in lower case. Only lines that contain it are shown.
     pub filter: String,
 }
 
 pub(super) enum Entry {
-    /// Without control characters, except tabs.
+    /// The line has no control characters, except tabs.
     Line(Vec<Run>),
     /// Why no lines come; empty once they can.
     Notice(String),

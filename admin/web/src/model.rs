@@ -13,7 +13,7 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use super::App;
 use super::item::Item;
 
-/// With their groups. The order is that of [`Caches`].
+/// The kinds, with their groups. The order is that of [`Caches`].
 const KINDS: [(&str, &str); 8] = [
     ("", "Node"),
     ("", "Pod"),
@@ -39,7 +39,7 @@ pub(super) struct Caches([KindCache; KINDS.len()]);
 /// The objects of one kind. They stay through a failure, as last seen.
 #[derive(Default)]
 pub(super) struct KindCache {
-    /// By namespace and name.
+    /// The items, by namespace and name.
     pub items: BTreeMap<(String, String), Item>,
     /// `None` until the first list has ended.
     pub state: Option<Result<(), Failure>>,

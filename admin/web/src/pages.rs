@@ -39,7 +39,7 @@ const SECTIONS: [(&str, &str); 5] = [
 
 pub(super) struct Page {
     pub status: StatusCode,
-    /// Its entry in the navigation.
+    /// The page's entry in the navigation.
     section: &'static str,
     title: String,
     pub content: Markup,
@@ -223,7 +223,7 @@ fn document(app: &App, page: &Page) -> Markup {
     )
 }
 
-/// For a browser without a session.
+/// Renders the page for a browser without a session.
 pub(super) fn locked() -> Markup {
     frame(
         "Locked",

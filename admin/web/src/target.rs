@@ -26,7 +26,7 @@ impl Target {
         }
     }
 
-    /// Of a kind that a diagnosis reads.
+    /// Makes the target for an object of a kind that a diagnosis reads.
     pub(super) fn of(
         Name {
             kind,
@@ -73,7 +73,7 @@ impl Target {
         Ok(object)
     }
 
-    /// Of its page.
+    /// Returns the link to the target's page.
     pub(super) fn link(&self) -> String {
         match self.collection.as_str() {
             PODS => format!(

@@ -20,7 +20,7 @@ const SIDE_MAX: u16 = 400;
 pub(super) enum Input {
     Text(String),
     Paste(String),
-    /// As in the DOM's `KeyboardEvent`.
+    /// A key is described as in the DOM's `KeyboardEvent`.
     Key {
         key: String,
         ctrl: bool,
@@ -151,7 +151,7 @@ impl Terminal {
     }
 }
 
-/// As xterm encodes a key. Empty for one that it does not send.
+/// Encodes a key as xterm does. The result is empty for a key that xterm does not send.
 fn sequence(key: &str, ctrl: bool, alt: bool, is_application_cursor: bool) -> String {
     let cursor = |letter: char| match (ctrl, is_application_cursor) {
         (true, _) => format!("\x1b[1;5{letter}"),

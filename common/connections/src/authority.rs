@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     const SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
-    /// Its payload looks like a request.
+    /// The payload of this frame looks like a request.
     const DATA: &[u8] = b"\0\0\x0c\0\0\0\0\0\x01\0\0\x03\x01\x04\0\0\0\x01\x41\x01/";
 
     fn request(authority: &[u8; 3]) -> Vec<u8> {

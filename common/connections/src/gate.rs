@@ -34,11 +34,13 @@ pub struct Gate {
 /// How long a connection may stay inactive.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// Before its first request.
+    /// A connection may wait this long before its first request.
     pub first_request: Duration,
-    /// Between requests; `None`: until its slot is needed.
+    /// A connection may wait this long between requests. With `None`, it stays until its slot is
+    /// needed.
     pub idle: Option<Duration>,
-    /// Without reading a large response; `None`: until its memory is needed.
+    /// A client may go this long without reading a large response. With `None`, it stays until its
+    /// memory is needed.
     pub unread: Option<Duration>,
 }
 
@@ -211,7 +213,7 @@ impl Permit {
         self.drive_by(connection, C::graceful_shutdown, timeouts, shutdown, drain)
     }
 
-    /// Like [`Self::drive`], for a [`crate::Connection`]: hyper-util's trait is sealed.
+    /// Works like [`Self::drive`], for a [`crate::Connection`]: hyper-util's trait is sealed.
     pub fn drive_by<C>(
         self: Arc<Self>,
         connection: C,

@@ -25,7 +25,8 @@ pub struct RequestBody<B> {
     body: B,
     message: Message,
     memory: Memory,
-    /// For the rest of a stranger's message, which tonic reserves as soon as it knows the length.
+    /// The charge for the rest of a stranger's message, which tonic reserves as soon as it knows
+    /// the length.
     reserved: Option<Charge>,
     /// `None` unless the message is large.
     eviction: Option<Arc<Eviction>>,

@@ -22,13 +22,14 @@ const GRPC_UNAVAILABLE: &str = "14";
 
 /// How a response ends when it has begun and then loses its memory, perhaps within a message.
 pub enum Ending<E> {
-    /// With the status `Unavailable`, on which etcd's clients resume a watch. Within a message,
-    /// grpc-go reports `Internal` instead, on which they resume too.
+    /// The response ends with the status `Unavailable`, on which etcd's clients resume a watch.
+    /// Within a message, grpc-go reports `Internal` instead, on which they resume too.
     Grpc,
     /// As if it were complete, which only suits a stream that never is. After that, client-go
     /// resumes a watch and discards a partial event. After a reset, it would list everything again.
     Eof,
-    /// With an error, on which hyper resets the stream. No client takes a part for the whole.
+    /// The response ends with an error, on which hyper resets the stream. No client takes a part
+    /// for the whole.
     Error(fn(NoMemory) -> E),
 }
 

@@ -196,7 +196,7 @@ pub struct Account {
     is_visitor: AtomicBool,
     is_trusted: AtomicBool,
     usage: Mutex<Usage>,
-    /// Its part of the budget. It changes under the lock of `usage`.
+    /// The account's part of the budget. It changes under the lock of `usage`.
     size: AtomicUsize,
     evicted: CancellationToken,
 }
@@ -240,7 +240,7 @@ impl Account {
         self.evicted.run_until_cancelled(running).await
     }
 
-    /// To be called after each poll of hyper's connection.
+    /// Call this after each poll of hyper's connection.
     pub(crate) fn settle(&self) {
         self.update(Usage::settle);
     }

@@ -44,7 +44,7 @@ pub fn check(dir: &Path) -> Result<(), FormatError> {
     read(dir, NEWEST).map(drop)
 }
 
-/// Like [`check`], then creates the directory and records its format. Returns the format.
+/// Does what [`check`] does, then creates the directory and records its format. Returns the format.
 ///
 /// # Errors
 /// As [`check`], or when the directory cannot be written.

@@ -11,9 +11,9 @@ use std::{fs, io};
 
 use crate::durable;
 
-/// In a data directory.
+/// The name of the identity's file in a data directory.
 pub const FILE: &str = "cluster";
-/// In the requests of node agents, and in the responses to them.
+/// This header is in the requests of node agents, and in the responses to them.
 pub const HEADER: &str = "kontiki-cluster";
 
 /// Written as `UID/EPOCH`.

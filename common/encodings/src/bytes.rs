@@ -8,8 +8,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
 );
 
-/// Like Go, ignores line breaks, which the program `base64` prints, and the unused bits of the last
-/// character.
+/// Decodes base64. Like Go, it ignores line breaks, which the program `base64` prints, and the
+/// unused bits of the last character.
 ///
 /// # Errors
 /// The reason, in Go's words.

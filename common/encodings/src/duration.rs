@@ -82,8 +82,8 @@ fn term<'a>(rest: &'a str, text: &str) -> Result<(i128, &'a str), String> {
     ))
 }
 
-/// In floating point, because exact arithmetic can differ from Go's result by a nanosecond. Surplus
-/// digits are ignored.
+/// Converts a fraction in floating point, because exact arithmetic can differ from Go's result by a
+/// nanosecond. Surplus digits are ignored.
 fn fraction_nanos(digits: &str, unit_ns: u64) -> i128 {
     let mut numerator = 0;
     let mut denominator = 1.0;

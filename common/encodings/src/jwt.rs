@@ -75,7 +75,7 @@ mod tests {
 
     use super::*;
 
-    /// Its signature is the message itself.
+    /// Makes a token whose signature is the message itself.
     fn token(header: &Value) -> String {
         sign(header, &json!({"sub": "a"}), |message| {
             Some(message.to_vec())

@@ -13,7 +13,7 @@ pub enum LabelTest {
     Exists,
     Absent,
     In(BTreeSet<String>),
-    /// Also matches objects without the label, as in Kubernetes.
+    /// This test also matches objects without the label, as in Kubernetes.
     NotIn(BTreeSet<String>),
     Greater(i64),
     Less(i64),

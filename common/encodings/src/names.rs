@@ -16,7 +16,7 @@ pub fn dns1123_subdomain(name: &str) -> Option<String> {
     (!is_dns_subdomain(name)).then(|| explain(message, pattern, &["example.com"]))
 }
 
-/// Like [`dns1123_subdomain`], but with capital letters: names of drivers.
+/// Checks the name of a driver, which is like a [`dns1123_subdomain`] but may have capital letters.
 pub fn mixed_case_subdomain(name: &str) -> Option<String> {
     if name.len() > 253 {
         return Some(too_long(253));
@@ -44,8 +44,8 @@ pub fn c_identifier(name: &str) -> Option<String> {
     })
 }
 
-/// Like [`dns1123_subdomain`], but parts may start with `_`, and have it inside: search domains of
-/// pods.
+/// Checks a pod's search domain. It is like a [`dns1123_subdomain`], but its parts may start with
+/// `_`, and have it inside.
 pub fn search_domain(name: &str) -> Option<String> {
     if name.len() > 253 {
         return Some(too_long(253));

@@ -55,11 +55,11 @@ const MILLI: i128 = NANO / 1000;
 /// The parts of a quantity's text.
 struct Written<'a> {
     is_negative: bool,
-    /// Without leading zeros.
+    /// The digits before the point, without leading zeros.
     whole: &'a str,
     fraction: &'a str,
     format: Format,
-    /// Of 1024 in binary notation, otherwise of 10.
+    /// This is an exponent of 1024 in binary notation, and otherwise of 10.
     exponent: i32,
 }
 

@@ -25,7 +25,7 @@ use crate::text;
 pub const DEPTH_MAX: usize = 120;
 /// Keys and values, aliases expanded. More are an error.
 const VALUES_MAX: usize = 400_000;
-/// Those of them that come from aliases. More are an error.
+/// At most this many of a document's values may come from aliases. More are an error.
 const ALIASED_VALUES_MAX: usize = 100_000;
 /// Size of all scalars, aliases expanded. More is an error.
 const TEXT_SIZE_MAX: usize = 6 << 20;

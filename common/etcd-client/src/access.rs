@@ -249,8 +249,8 @@ impl Access {
     }
 }
 
-/// For a channel of the caller's own, on which tonic judges the certificates. The default for
-/// `cacert` is the system's authorities.
+/// Makes the TLS settings for a channel of the caller's own, on which tonic judges the
+/// certificates. The default for `cacert` is the system's authorities.
 pub fn tls(
     cacert: &Option<PathBuf>,
     cert: &Option<PathBuf>,

@@ -35,7 +35,8 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 const UNACKNOWLEDGED_MS_MAX: u32 = 5000;
 /// A step that must succeed gives up after this time.
 pub const OUTAGE_MAX: Duration = Duration::from_secs(60);
-/// After a failure, so as not to flood a server that rejects requests immediately.
+/// A call waits this long after a failure, so as not to flood a server that rejects requests
+/// immediately.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -50,14 +51,14 @@ struct Route {
     endpoints: Vec<String>,
     /// The number of endpoints given up so far, which selects the current one.
     turn: AtomicUsize,
-    /// With the turn in which it was opened.
+    /// The open transport, with the turn in which it was opened.
     open: Mutex<Option<(usize, Transport)>>,
 }
 
 #[derive(Clone)]
 enum Transport {
     Plain(Direct),
-    /// Through tonic's channel: encryption costs more than the second write.
+    /// Calls go through tonic's channel: encryption costs more than the second write.
     Secure(access::Connection),
 }
 

@@ -52,7 +52,7 @@ pub enum Source {
     Environment,
     /// Nothing says that a store is there.
     DefaultPort,
-    /// With a description, such as "the server in DIR".
+    /// The store was found. The text describes it, as in "the server in DIR".
     Found(String),
 }
 

@@ -22,7 +22,7 @@ pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     in_time(what, polling).await;
 }
 
-/// As [`eventually`], for a condition that awaits nothing.
+/// Works like [`eventually`], for a condition that awaits nothing.
 pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     // Not a call of `eventually`: the compiler cannot prove that the future of an async closure is
     // `Send`.

@@ -102,13 +102,13 @@ pub enum Outcome {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Response {
-    /// Of `Get`, `List` and `Page`, in the order of the keys. `revision` is the current one, also
-    /// if another was read.
+    /// The response of `Get`, `List` and `Page`, in the order of the keys. `revision` is the
+    /// current one, also if another was read.
     Read {
         revision: Revision,
         found: Vec<KeyValue>,
     },
-    /// Of `Put`, `PutPair`, and a `Swap` that succeeded.
+    /// The response of `Put`, `PutPair`, and a `Swap` that succeeded.
     Written {
         revision: Revision,
     },
@@ -121,12 +121,12 @@ pub enum Response {
         revision: Revision,
         found: Vec<KeyValue>,
     },
-    /// Of a `Swap` that failed.
+    /// The response of a `Swap` that failed.
     Conflict {
         revision: Revision,
         found: Option<KeyValue>,
     },
-    /// Of `Grant` and `KeepAlive`.
+    /// The response of `Grant` and `KeepAlive`.
     Leased {
         ttl_s: i64,
     },
@@ -155,7 +155,7 @@ pub struct Watch {
     pub member: usize,
     /// The first revision that it asked for.
     pub from: Revision,
-    /// With the time of arrival.
+    /// The deliveries, each with the time of arrival.
     pub deliveries: Vec<(Duration, Delivery)>,
 }
 
@@ -180,7 +180,7 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Previous {
     pub key: Key,
-    /// Of the event.
+    /// The revision of the event.
     pub revision: Revision,
     /// Only a compaction excuses `None`.
     pub found: Option<KeyValue>,

@@ -35,7 +35,7 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(25);
 /// most of its default timeout of 10 s.
 const FALLBACK_AFTER: Duration = Duration::from_secs(3);
 
-/// For a proxy that has accepted the connection to open a tunnel, as in Go.
+/// A proxy that has accepted the connection gets this long to open a tunnel, as in Go.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Opens the stream to a server that is not at the address of its name, such as a pod.

@@ -51,7 +51,7 @@ struct Pool {
 /// Which connections a client keeps for its next requests.
 #[derive(Clone, Copy, Debug)]
 pub struct Pooling {
-    /// For each server.
+    /// The most idle connections for each server.
     pub idle_max: usize,
     pub idle_timeout: Duration,
 }

@@ -10,7 +10,7 @@ pub use self::parsed::Url;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Endpoint {
     pub is_tls: bool,
-    /// In lower case. An IPv6 address has brackets.
+    /// The host is in lower case. An IPv6 address has brackets.
     pub host: String,
     pub port: u16,
 }

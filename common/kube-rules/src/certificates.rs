@@ -8,14 +8,14 @@ pub struct CertificateOrder {
     pub request_pem: Vec<u8>,
     pub usages: Vec<Usage>,
     pub lifetime: Duration,
-    /// Only for a node, whose deletion revokes its certificates.
+    /// Only the certificate of a node has an epoch, because the node's deletion revokes it.
     pub epoch: Option<Epoch>,
 }
 
 /// In which epoch of a node's name a certificate is valid. Deleting the Node starts the next one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Epoch {
-    /// That of the certificate with which the node has asked.
+    /// The epoch of the certificate with which the node has asked.
     Inherited(u64),
     Current {
         node: String,

@@ -11,7 +11,7 @@ use k8s_openapi::api::resource::v1::{
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 /// `"true"` on the claim that the scheduler creates for a pod's extended resources.
 pub const EXTENDED_RESOURCE_ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
-/// With the name of any DeviceClass after it, an extended resource that the class provides.
+/// This prefix and the name of any DeviceClass form an extended resource that the class provides.
 pub const CLASS_RESOURCE_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
 
 /// What an entry of a pod's `spec.resourceClaims` refers to.

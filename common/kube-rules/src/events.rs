@@ -146,7 +146,7 @@ impl Series {
         }
     }
 
-    /// For an Event object that does not exist: the next repetition creates a new one.
+    /// Forgets an Event object that does not exist, so that the next repetition creates a new one.
     pub fn forget(&mut self, name: &str) {
         self.retain(|written| written.name != name);
     }

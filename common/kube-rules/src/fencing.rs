@@ -16,7 +16,7 @@ use crate::taints::{self, DEFAULT_TOLERATION_S, UNREACHABLE};
 /// Value of [`ENDS_PODS`](crate::annotations::ENDS_PODS): the node follows [`delay`]. Servers that
 /// know only [`ALL`] then wait for the node, which is safe.
 pub const ON_REQUEST: &str = "on-request";
-/// Its value from older agents, which stop every pod of a StatefulSet, without a delay.
+/// Older agents state this value. They stop every pod of a StatefulSet, without a delay.
 pub const ALL: &str = "true";
 
 /// Whether the pod must never run twice.

@@ -16,7 +16,7 @@ pub const SECRET_KEY: &str = "gateway.json";
 pub struct Gateway {
     /// Namespace and name of the Service whose ports lead to the listeners.
     pub service: (String, String),
-    /// For each port, the most specific hostname first.
+    /// The listeners of each port, with the most specific hostname first.
     pub ports: BTreeMap<u16, Vec<Listener>>,
 }
 

@@ -84,7 +84,7 @@ impl std::fmt::Display for Pace {
 /// A node's side of the rule.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pacer {
-    /// In the last renewal that was answered.
+    /// The pace that was stated in the last renewal that was answered.
     stated: Pace,
     announced: Pace,
 }

@@ -109,7 +109,7 @@ impl OwnClasses {
         }
     }
 
-    /// Like [`new`](Self::new), from whole objects.
+    /// Works like [`new`](Self::new), from whole objects.
     pub fn of<'a>(all: impl IntoIterator<Item = &'a IngressClass>) -> Self {
         Self::new(all.into_iter().map(|class| Class {
             name: class.metadata.name.as_deref().unwrap_or_default(),

@@ -22,7 +22,7 @@ impl Family {
         }
     }
 
-    /// Its name in the API.
+    /// Returns the family's name in the API.
     pub fn name(self) -> &'static str {
         match self {
             Self::V4 => "IPv4",
@@ -58,7 +58,7 @@ impl Family {
     }
 }
 
-/// For example `10.244.1.0/24`.
+/// A range of addresses, such as `10.244.1.0/24`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Network {
     first: IpAddr,
@@ -68,7 +68,7 @@ pub struct Network {
 impl Network {
     pub const LOOPBACK: Self = Self::ipv4([127, 0, 0, 0], 8);
 
-    /// For constants. `first` must be the first address.
+    /// Makes a network for constants. `first` must be the first address.
     pub const fn ipv4(first: [u8; 4], prefix_length: u8) -> Self {
         Self {
             first: IpAddr::V4(Ipv4Addr::from_bits(u32::from_be_bytes(first))),

@@ -12,7 +12,7 @@ pub const PATH: &str = "/kontiki/v1/disabled";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     Dns,
-    /// With the Gateway API.
+    /// Ingresses, together with the Gateway API.
     Ingress,
     LoadBalancer,
     LocalStorage,
@@ -56,7 +56,8 @@ impl FromStr for Part {
     }
 }
 
-/// Its text is sorted and separated by commas, so that equal sets have equal flags.
+/// The parts that are disabled. As text, they are sorted and separated by commas, so that equal
+/// sets have equal flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disabled(BTreeSet<Part>);
 

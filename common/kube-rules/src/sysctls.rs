@@ -1,6 +1,6 @@
 //! Sysctls that cannot affect the node or other pods.
 
-/// With the minor version of Kubernetes that allowed each.
+/// The safe sysctls, with the minor version of Kubernetes that allowed each.
 pub const SAFE_SYSCTLS: [(&str, u32); 14] = [
     ("kernel.shm_rmid_forced", 0),
     ("net.ipv4.ip_local_port_range", 0),

@@ -2,9 +2,9 @@
 
 use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
 
-/// On a node that reports a problem.
+/// This taint is on a node that reports a problem.
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
-/// On a node that has gone silent.
+/// This taint is on a node that has gone silent.
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 /// An administrator's word that a node is switched off.
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";

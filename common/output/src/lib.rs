@@ -25,13 +25,14 @@ pub enum Style {
     Green,
 }
 
-/// Without credentials, and without control characters other than line breaks. JSON stays valid.
+/// Returns the text without credentials, and without control characters other than line breaks.
+/// JSON stays valid.
 #[must_use]
 pub fn guarded(text: impl Display) -> String {
     inert(&redacted(&text.to_string()))
 }
 
-/// Without control characters other than line breaks.
+/// Returns the text without control characters other than line breaks.
 fn inert(text: &str) -> String {
     let lines: Vec<_> = text.split('\n').map(escaped).collect();
     lines.join("\n")
@@ -70,38 +71,38 @@ pub fn show_progress(text: impl Display) {
     std::eprint!("\r\x1b[K{}", guarded(text));
 }
 
-/// For the macros.
+/// The macros print through this function.
 #[doc(hidden)]
 pub fn to_stdout(text: impl Display, end: &str) {
     std::print!("{}{end}", guarded(text));
 }
 
-/// For the macros.
+/// The macros print through this function.
 #[doc(hidden)]
 pub fn to_stderr(text: impl Display, end: &str) {
     std::eprint!("{}{end}", guarded(text));
 }
 
-/// Like the standard one, but [`guarded`].
+/// Works like the standard macro, but its output is [`guarded`].
 #[macro_export]
 macro_rules! print {
     ($($text:tt)+) => { $crate::to_stdout(format_args!($($text)+), "") };
 }
 
-/// Like the standard one, but [`guarded`].
+/// Works like the standard macro, but its output is [`guarded`].
 #[macro_export]
 macro_rules! println {
     () => { $crate::to_stdout("", "\n") };
     ($($text:tt)+) => { $crate::to_stdout(format_args!($($text)+), "\n") };
 }
 
-/// Like the standard one, but [`guarded`].
+/// Works like the standard macro, but its output is [`guarded`].
 #[macro_export]
 macro_rules! eprint {
     ($($text:tt)+) => { $crate::to_stderr(format_args!($($text)+), "") };
 }
 
-/// Like the standard one, but [`guarded`].
+/// Works like the standard macro, but its output is [`guarded`].
 #[macro_export]
 macro_rules! eprintln {
     () => { $crate::to_stderr("", "\n") };

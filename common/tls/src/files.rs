@@ -14,7 +14,8 @@ pub struct FileError {
     cause: String,
 }
 
-/// Without `authorities`, it trusts those of the system. `identity` is a certificate and its key.
+/// Makes the settings of a client. Without `authorities`, it trusts those of the system. `identity`
+/// is a certificate and its key.
 pub fn client_from_files(
     authorities: Option<&Path>,
     identity: Option<(&Path, &Path)>,

@@ -11,14 +11,15 @@ use crate::Owner;
 use crate::path::{self, Link, other};
 use crate::verifier::{ClientTrust, Trust};
 
-/// As in Go. Certificates that sign each other could otherwise make a handshake take hours.
+/// This is Go's limit. Certificates that sign each other could otherwise make a handshake take
+/// hours.
 const CANDIDATES_MAX: usize = 100;
 
 /// Trusted certificates. As a [`Trust`], it also checks the server's name.
 #[derive(Debug, Default)]
 pub struct Roots {
     certificates: Vec<CertificateDer<'static>>,
-    /// In the same order.
+    /// The subjects of the authorities, in the same order.
     subjects: Vec<DistinguishedName>,
 }
 
@@ -63,7 +64,7 @@ impl Roots {
         Ok(roots)
     }
 
-    /// Like [`Self::of_readable`].
+    /// Works like [`Self::of_readable`].
     ///
     /// # Errors
     /// If nothing is left.

@@ -38,7 +38,7 @@ pub fn config() -> Result<ClientConfig, Error> {
     Ok(client_config())
 }
 
-/// For a client with other settings than [`client_config`].
+/// Makes the verifier for a client with other settings than [`client_config`].
 pub fn verifier(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
     Arc::new(TrustAll(provider))
 }

@@ -57,7 +57,7 @@ pub fn of_servers(trust: impl Trust) -> Arc<dyn ServerCertVerifier> {
     verifier(trust, provider().signature_verification_algorithms)
 }
 
-/// Like [`of_servers`], with other algorithms for the handshake.
+/// Works like [`of_servers`], with other algorithms for the handshake.
 pub fn verifier(
     trust: impl Trust,
     algorithms: WebPkiSupportedAlgorithms,

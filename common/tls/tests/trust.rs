@@ -20,7 +20,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ServerConfig, SupportedProtocolVersion};
 use tokio_rustls::TlsAcceptor;
 
-/// In 2030.
+/// A time in 2030.
 const NOW: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_900_000_000));
 const HOST: &str = "a.example";
 

@@ -30,8 +30,8 @@ use self::certificate_signers::{
 use self::owner_references::OwnerReferencesPermissionEnforcement;
 use crate::authorization::RoleEscalation;
 
-/// In the order of upstream's chain. Policies and webhooks follow, and `ResourceQuota` runs when
-/// the write commits.
+/// The plugins are in the order of upstream's chain. Policies and webhooks follow, and
+/// `ResourceQuota` runs when the write commits.
 pub static PLUGINS: &[&dyn Plugin] = &[
     &LimitRanger,
     &ServiceAccount,

@@ -309,8 +309,8 @@ impl ClusterPki {
         as_agent(node_name, &[], |subject| self.ca.issue(subject))
     }
 
-    /// Like [`Self::issue_agent`], for a key that never leaves the agent's machine. `request_pem`
-    /// is the signing request.
+    /// Works like [`Self::issue_agent`], for a key that never leaves the agent's machine.
+    /// `request_pem` is the signing request.
     pub fn grant_agent(&self, node_name: &str, request_pem: &str) -> Result<String, PkiError> {
         self.grant_agent_at(node_name, &[], request_pem)
     }
@@ -377,7 +377,7 @@ impl ClusterPki {
         })?)
     }
 
-    /// Like [`Self::api_tls`], with a certificate that never renews.
+    /// Works like [`Self::api_tls`], with a certificate that never renews.
     pub fn given_api_tls(&self, given: &GivenTls) -> Result<ServerConfig, PkiError> {
         let roots =
             Roots::from_pem(format!("{}\n{}", self.ca_pem(), given.client_ca_pem).as_bytes())?;

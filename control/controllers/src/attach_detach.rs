@@ -168,7 +168,7 @@ fn report(cluster: &Cluster, name: &str) -> Option<Action> {
     ))
 }
 
-/// For each node that needs the volume, one of its pods.
+/// Returns one pod for each node that needs the volume.
 fn users<'a>(cluster: &'a Cluster, volume: &PersistentVolume) -> BTreeMap<&'a str, &'a Pod> {
     let claim = volumes::claimant(volume).and_then(|key| cluster.claims.get(&key));
     let claim = claim.filter(|claim| {

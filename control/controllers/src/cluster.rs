@@ -139,7 +139,7 @@ pub struct Cluster {
     /// The kinds of which a namespace can have objects; `None` until they are known.
     pub namespaced_kinds: Option<Vec<Resource>>,
     pub measurements: BTreeMap<Key, Arc<Measurement>>,
-    /// By uid.
+    /// The scales of owners, by uid.
     pub(crate) scales: BTreeMap<Arc<str>, OwnerScale>,
     pub(crate) heartbeats: Heartbeats,
     /// As in [`ControllersConfig`].

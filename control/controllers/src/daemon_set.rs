@@ -102,7 +102,7 @@ struct View<'a> {
     set: &'a DaemonSet,
     /// Ordered by name.
     nodes: Vec<(&'a Arc<Node>, Fit)>,
-    /// By node, oldest first.
+    /// The pods, by node, oldest first.
     pods: BTreeMap<String, Vec<Arc<Pod>>>,
     hash: &'a str,
     now: Timestamp,

@@ -46,7 +46,7 @@ pub(super) struct Driver {
     /// The outcome is `None` after a panic.
     running: JoinSet<(WorkKey, Vec<Share>, Option<Outcome>)>,
     shares: Shares<(WorkKey, Attempt)>,
-    /// For panics. Not every controller may write Events.
+    /// This recorder is for panics. Not every controller may write Events.
     events: EventRecorder,
     has_started: Arc<AtomicBool>,
     next_resync: Timestamp,

@@ -239,16 +239,16 @@ fn check_owners(graph: &OwnerGraph, vertex: &Vertex) -> Plan {
 
 enum OwnerState {
     Present,
-    /// In foreground deletion, waiting for dependents.
+    /// The owner is in foreground deletion, waiting for dependents.
     Waiting,
     Deleted,
-    /// Not in the graph, so the API has to be queried.
+    /// The owner is not in the graph, so the API has to be queried.
     NotCached(Target),
-    /// In another namespace, which makes the reference invalid.
+    /// The owner is in another namespace, which makes the reference invalid.
     OtherNamespace,
     /// Namespaced, while the dependent is not. As upstream, such a dependent is never collected.
     Unresolvable,
-    /// Without a watch for its kind.
+    /// The owner's kind has no watch.
     UnknownKind,
 }
 

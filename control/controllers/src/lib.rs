@@ -170,8 +170,8 @@ pub fn run(
     Box::pin(async move { lead(&clients, &config, &Watchdog::default(), &shutdown).await })
 }
 
-/// Like [`run`], with only the controllers of these [`names`]. Kubernetes' integration tests start
-/// the controllers that they test, and play the part of the others.
+/// Works like [`run`], with only the controllers of these [`names`]. Kubernetes' integration tests
+/// start the controllers that they test, and play the part of the others.
 #[inline(never)]
 pub fn run_only(
     names: Vec<String>,
@@ -221,7 +221,7 @@ impl Selection<'_> {
     }
 }
 
-/// Like [`run`], and shows through `watchdog` that they work.
+/// Works like [`run`], and shows through `watchdog` that they work.
 ///
 /// # Panics
 /// If a watch or an event loop ends before `shutdown`.

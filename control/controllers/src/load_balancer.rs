@@ -242,7 +242,8 @@ fn ingress(service: &Service) -> BTreeSet<String> {
         .collect()
 }
 
-/// With `externalTrafficPolicy: Local`, the nodes that have a ready pod. The others drop connections.
+/// Returns the nodes that have a ready pod, if the Service has `externalTrafficPolicy: Local`. The
+/// others drop connections.
 fn local_nodes<'a>(cluster: &'a Cluster, service: &'a Service) -> Option<BTreeSet<&'a str>> {
     let policy = service.spec.as_ref()?.external_traffic_policy.as_deref();
     if policy != Some("Local") {

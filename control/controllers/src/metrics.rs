@@ -50,7 +50,7 @@ pub fn write(page: &mut Page) {
 /// Follows each key from the queue to the end of its reconcile.
 #[derive(Debug)]
 pub(super) struct QueueMetrics {
-    /// By the index of the controller.
+    /// The names, by the index of the controller.
     names: Vec<&'static str>,
     /// When a key was queued, and then when its reconcile began.
     since: HashMap<WorkKey, Instant>,

@@ -13,7 +13,7 @@ use kontiki_rules::events::EventRecord;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 
-/// For a panic while the controller worked on a key.
+/// Makes the Event for a panic while the controller worked on a key.
 ///
 /// Keys have no kind, and a Deployment often has the name of its Service. The object is the one
 /// whose change would make the controller work on this key.
@@ -56,7 +56,7 @@ pub(super) fn of_key(
     }
 }
 
-/// For a panic while the controller looked at a change.
+/// Makes the Event for a panic while the controller looked at a change.
 pub(super) fn of_change(controller: &dyn Controller, change: &Changed) -> Option<EventRecord> {
     macro_rules! about {
         ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {

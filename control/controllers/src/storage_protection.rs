@@ -21,11 +21,11 @@ use super::plan::{Attempt, Plan};
 /// Protects one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protection {
-    /// Of claims, which pods use.
+    /// The protection of claims, which pods use.
     Claims,
-    /// Of volumes, which claims are bound to.
+    /// The protection of volumes, which claims are bound to.
     Volumes,
-    /// Of classes, which claims and volumes name.
+    /// The protection of classes, which claims and volumes name.
     AttributesClasses,
 }
 

@@ -93,7 +93,7 @@ impl Index {
         }
     }
 
-    /// For an object that selects by equality. `labels` are ordered by key.
+    /// Makes the index for an object that selects by equality. `labels` are ordered by key.
     pub(crate) fn requiring<'a>(
         object: &impl Object,
         labels: impl Iterator<Item = (&'a str, &'a str)>,

@@ -90,7 +90,7 @@ impl RequestError {
     }
 }
 
-/// For the tests of its callers.
+/// Support for the tests of this module's callers.
 #[doc(hidden)]
 pub mod testing {
     use http::{Request, Response};

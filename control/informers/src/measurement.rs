@@ -15,7 +15,8 @@ pub struct Measurement {
     /// The object that was measured. Its spec may have changed since.
     pub autoscaler: Arc<HorizontalPodAutoscaler>,
     pub scale: Result<Scale, String>,
-    /// In the order of the spec's metrics. Empty if the decision does not depend on them.
+    /// The samples are in the order of the spec's metrics. The list is empty if the decision does
+    /// not depend on them.
     pub metrics: Vec<Result<Vec<Sample>, String>>,
 }
 

@@ -47,12 +47,14 @@ impl Untyped {
         self.read_with(K::from_json)
     }
 
-    /// For a deletion, which must not get lost: if the fields cannot be read, only the metadata is.
+    /// Decodes the object of a deletion, which must not get lost. If the fields cannot be read,
+    /// only the metadata is.
     pub fn decode_deleted<K: kube::Resource + Codec>(self) -> serde_json::Result<K> {
         self.read_with(|text| K::from_json(text).or_else(|_| K::from_json("{}")))
     }
 
-    /// For a kind without a [`Codec`]: it compiles a parser in the caller's crate.
+    /// Reads the object, for a kind without a [`Codec`]: it compiles a parser in the caller's
+    /// crate.
     pub fn read<K: kube::Resource + DeserializeOwned>(self) -> serde_json::Result<K> {
         self.read_with(kontiki_rules::objects::parse)
     }

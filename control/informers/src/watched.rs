@@ -81,7 +81,7 @@ macro_rules! with_kinds {
     };
 }
 
-/// Like [`with_kinds`], plus the kinds of which a field selector chooses the cached objects.
+/// Works like [`with_kinds`], plus the kinds of which a field selector chooses the cached objects.
 #[macro_export]
 macro_rules! with_caches {
     ($callback:ident) => {

@@ -125,7 +125,7 @@ pub trait View: Sync {
     /// All objects of a namespace, or of the cluster.
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value>;
 
-    /// Like [`Self::get`], for configuration that many writes read and few change.
+    /// Works like [`Self::get`], for configuration that many writes read and few change.
     fn get_shared(
         &self,
         group: &str,
@@ -136,7 +136,7 @@ pub trait View: Sync {
         self.get(group, resource, namespace, name).map(Arc::new)
     }
 
-    /// Like [`Self::list`], for configuration that many writes read and few change.
+    /// Works like [`Self::list`], for configuration that many writes read and few change.
     fn list_shared(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
         self.list(group, resource, namespace)
             .into_iter()

@@ -158,7 +158,7 @@ pub fn check_type(kind: &Kind, object: &mut Value) -> Result<(), ApiError> {
     check_type_of(&kind.group, &kind.version, &kind.kind, object)
 }
 
-/// Like [`check_type`], for the body of a subresource.
+/// Works like [`check_type`], for the body of a subresource.
 pub fn check_type_of(
     group: &str,
     version: &str,

@@ -62,8 +62,8 @@ impl<'a> Incoming<'a> {
         self.refusal_with(found, found.view)
     }
 
-    /// Like [`Self::refusal`], if the node had the pods of `changed` only. They must have been
-    /// [moved](Self::shift) before.
+    /// Works like [`Self::refusal`], if the node had the pods of `changed` only. They must have
+    /// been [moved](Self::shift) before.
     pub(crate) fn refusal_with(
         &mut self,
         found: Candidate<'a>,

@@ -28,12 +28,14 @@ pub(crate) const DEVICES_PER_POD_MAX: usize = 256;
 /// pod queues for a long one. If that gives up too, the pod stays pending.
 pub(crate) const QUICK_SEARCH_STEPS: u64 = 50_000;
 pub(crate) const LONG_SEARCH_STEPS: u64 = 1_000_000;
-/// Between long searches, so that they take about a tenth of the scheduler's time at most.
+/// The scheduler pauses this long between long searches, so that they take about a tenth of the
+/// scheduler's time at most.
 pub(crate) const LONG_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Further steps for each device of a node, and for running selectors on it.
 pub(crate) const SEARCH_STEPS_PER_DEVICE: u64 = 32;
 pub(crate) const SELECTOR_STEPS_PER_DEVICE: u64 = 256;
 /// Lists of selectors whose verdicts a ResourceSlice caches; then it starts afresh.
 pub(crate) const SELECTOR_VERDICTS_MAX: usize = 64;
-/// For the binding conditions of devices; then they are released. Upstream's default.
+/// The binding conditions of devices get this long. Then the devices are released. This is
+/// upstream's default.
 pub(crate) const DEVICE_BINDING_TIMEOUT_S: i64 = 600;

@@ -45,7 +45,7 @@ pub enum Preemption {
 }
 
 impl Preemption {
-    /// For events and conditions.
+    /// Describes the outcome for events and conditions.
     pub fn message(&self) -> String {
         match self {
             Self::Victims { node, victims } => {

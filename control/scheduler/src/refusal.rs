@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// In upstream's words.
+    /// The reasons are in upstream's words.
     pub reasons: Vec<Cow<'static, str>>,
     /// Whether the reasons remain if other pods leave the node.
     pub is_final: bool,

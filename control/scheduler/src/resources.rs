@@ -127,7 +127,7 @@ fn parse(resource: &str, quantity: &Quantity) -> Option<i64> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
     pub amounts: Resources,
-    /// Like `amounts`, with assumed values for containers without requests.
+    /// This is like `amounts`, with assumed values for containers without requests.
     pub for_scoring: Resources,
 }
 

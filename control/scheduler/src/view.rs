@@ -54,7 +54,7 @@ pub struct Candidate<'a> {
 
 #[derive(Clone, Debug, Default)]
 pub struct ClusterView {
-    /// By id. Vacant ones are used again.
+    /// The nodes, by id. A vacant entry is used again.
     nodes: Vec<NodeView>,
     vacant: Vec<NodeId>,
     ids: HashMap<String, NodeId>,
@@ -110,7 +110,7 @@ impl ClusterView {
         (0..self.existing.len()).map(|position| self.node_at(position))
     }
 
-    /// Like [`Self::node_at`], without reading the node.
+    /// Works like [`Self::node_at`], without reading the node.
     pub fn id_at(&self, position: usize) -> NodeId {
         self.existing[position]
     }

@@ -60,7 +60,7 @@ fn unowned() -> &'static FieldSet<'static> {
 pub struct Writer<'a> {
     /// The query's `fieldManager`, or the start of the user agent.
     pub manager: &'a str,
-    /// Of the request: `apps/v1`.
+    /// The API version of the request, such as `apps/v1`.
     pub api_version: &'a str,
     /// `status`, `scale`; empty for the object itself.
     pub subresource: &'a str,
@@ -71,9 +71,9 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// For requests to the object itself: they cannot change its status.
+    /// A request to the object itself cannot change its status.
     pub const MAIN_RESETS: &'static [&'static [&'static str]] = &[&["status"]];
-    /// For requests to `status` that cannot change metadata.
+    /// The fields that are reset for requests to `status` that cannot change metadata.
     pub const STATUS_RESETS: &'static [&'static [&'static str]] = &[&["metadata"], &["spec"]];
 
     fn entry(&self, is_apply: bool, fields: FieldSet<'a>) -> Entry<'a> {

@@ -20,7 +20,7 @@ pub fn member<'a>(object: &'a Map<String, Value>, name: &str) -> Option<&'a Valu
         .map(|(_, value)| value)
 }
 
-/// Like [`Value::pointer`].
+/// Works like [`Value::pointer`].
 pub fn pointer<'a>(value: &'a Value, pointer: &str) -> Option<&'a Value> {
     let mut found = value;
     let mut rest = pointer.as_bytes();

@@ -25,7 +25,7 @@ pub fn json(doc: &Value, ops: &[u8]) -> Result<Value, ApiError> {
     json_if_tests_pass(doc, ops)?.ok_or_else(|| does_not_apply(&"a test has failed"))
 }
 
-/// Like [`json()`], but `None` if a `test` finds another value.
+/// Works like [`json()`], but `None` if a `test` finds another value.
 pub fn json_if_tests_pass(doc: &Value, ops: &[u8]) -> Result<Option<Value>, ApiError> {
     match json_explained(doc, ops) {
         Ok(patched) => Ok(Some(patched)),
@@ -35,8 +35,8 @@ pub fn json_if_tests_pass(doc: &Value, ops: &[u8]) -> Result<Option<Value>, ApiE
     }
 }
 
-/// Like [`json()`], but tells why a patch does not apply. For those of webhooks and policies, whose
-/// users have no other hint.
+/// Works like [`json()`], but tells why a patch does not apply. For those of webhooks and policies,
+/// whose users have no other hint.
 pub fn json_explained(doc: &Value, ops: &[u8]) -> Result<Value, JsonPatchError> {
     json_patch::apply(doc, ops)
 }

@@ -43,7 +43,7 @@ pub struct FieldError {
     pub reason: &'static str,
     /// `spec.containers[0].image`.
     pub field: String,
-    /// Without the field: `Required value`, `Invalid value: "x": must be …`.
+    /// The message lacks the field, as in `Required value` or `Invalid value: "x": must be …`.
     pub message: String,
 }
 
@@ -193,7 +193,7 @@ impl ApiError {
             .named(group, resource, name)
     }
 
-    /// For paths and resources that are not served.
+    /// Makes the error for paths and resources that are not served.
     pub fn unknown_resource() -> Self {
         Self::new(
             404,

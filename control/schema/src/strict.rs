@@ -24,7 +24,8 @@ use walk::{Expect, Node, Walk};
 /// A decoded body and its strict decoding errors.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Decoded {
-    /// Without unknown fields. The last duplicate wins, but in JSON, typed objects and maps merge.
+    /// The value has no unknown fields. The last duplicate wins, but in JSON, typed objects and
+    /// maps merge.
     pub value: Value,
     /// `unknown field "spec.foo"` or `duplicate field "spec.replicas"`. `Warn`
     /// returns them as `Warning` headers, `Strict` as an error.
@@ -35,10 +36,10 @@ pub struct Decoded {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StrictError {
-    /// With the path of the field.
+    /// The field at this path is unknown.
     #[error("unknown field \"{0}\"")]
     Unknown(String),
-    /// With the path of the field.
+    /// The field at this path appears twice.
     #[error("duplicate field \"{0}\"")]
     Duplicate(String),
     /// In YAML, Go names a duplicate by its line. This is the whole message.
@@ -128,7 +129,7 @@ pub fn check_json_or_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
     read_json_or_yaml(gvk, raw).map(Decoded::from)
 }
 
-/// Like [`check_json_or_yaml`], for a caller that tells the errors apart.
+/// Works like [`check_json_or_yaml`], for a caller that tells the errors apart.
 pub fn read_json_or_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Checked, ApiError> {
     match read_json(gvk, raw, Walk::default()) {
         Err(_) if serde_json::from_slice::<IgnoredAny>(raw).is_err() => read_typed_yaml(gvk, raw),

@@ -64,20 +64,20 @@ pub fn decode(object: &mut Value, schema: &Schema, origin: Origin) -> Result<Vec
     Ok(strict_errors(unknown))
 }
 
-/// Like [`decode`], for the configuration of a server-side apply. Only its metadata change: a
+/// Works like [`decode`], for the configuration of a server-side apply. Only its metadata change: a
 /// `null` claims a field, whereas leaving the field out would remove it.
 pub fn decode_configuration(configuration: &mut Value) -> Result<Vec<String>, String> {
     coerce_own_metadata(configuration, Origin::Request).map(strict_errors)
 }
 
-/// Like [`decode_configuration`], for a caller that tells the errors apart.
+/// Works like [`decode_configuration`], for a caller that tells the errors apart.
 pub fn read_configuration(configuration: &mut Value) -> Result<Vec<StrictError>, String> {
     let unknown = coerce_own_metadata(configuration, Origin::Request)?;
 
     Ok(unknown.into_iter().map(StrictError::Unknown).collect())
 }
 
-/// Like [`decode`], for the result of a server-side apply. As in Kubernetes, that comes after
+/// Works like [`decode`], for the result of a server-side apply. As in Kubernetes, that comes after
 /// validation, which refuses forbidden nulls.
 pub fn decode_applied(object: &mut Value, schema: &Schema) -> Result<(), String> {
     prune(object, schema);

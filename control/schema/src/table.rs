@@ -187,7 +187,7 @@ impl Table {
         self.kind_in(&gvk.group, &gvk.version, &gvk.kind)
     }
 
-    /// Like [`Self::kind`].
+    /// Works like [`Self::kind`].
     pub fn kind_in(&self, group: &str, version: &str, kind: &str) -> Option<&Message> {
         if let "DeleteOptions" | "Status" = kind {
             return self.named(&format!("meta.v1.{kind}"));

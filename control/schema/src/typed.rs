@@ -155,7 +155,7 @@ impl<'a> core_v1::PodSpec<'a> {
 }
 
 impl<'a> core_v1::EphemeralContainer<'a> {
-    /// It has all the fields of a container.
+    /// An ephemeral container has all the fields of a container.
     pub fn common(self) -> core_v1::Container<'a> {
         core_v1::Container::of(self.json())
     }

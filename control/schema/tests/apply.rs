@@ -73,8 +73,8 @@ fn managers(object: &Value) -> Value {
     object["metadata"]["managedFields"].clone()
 }
 
-/// Without what Go's structs add or drop: `null`, empty lists and maps, and zeros that are not
-/// optional.
+/// Returns the value without what Go's structs add or drop: `null`, empty lists and maps, and zeros
+/// that are not optional.
 fn plain(type_: TypeRef<'_>, value: &Value) -> Value {
     let Value::Object(fields) = value else {
         return value.clone();

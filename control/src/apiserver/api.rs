@@ -90,7 +90,7 @@ impl<'a> ObjectKey<'a> {
         }
     }
 
-    /// For a resource of the core group.
+    /// Makes the key for a resource of the core group.
     pub(crate) fn core(resource: &str, namespace: Option<&'a str>, name: &'a str) -> Self {
         Self::new(core_kind(resource), namespace, name)
     }

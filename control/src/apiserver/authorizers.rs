@@ -22,7 +22,7 @@ pub(crate) type Chain = Vec<Authorizer<WebhookClient>>;
 pub(crate) struct WebhookClient {
     settings: Webhook,
     webhook: ReviewWebhook,
-    /// By the hash of the review, whose size the caller controls.
+    /// The answers, by the hash of the review, whose size the caller controls.
     cache: Mutex<HashMap<[u8; 32], Cached>>,
 }
 

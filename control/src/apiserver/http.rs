@@ -115,7 +115,7 @@ pub(crate) struct Access {
     providers: Vec<KnownProvider>,
     anonymous: Option<Anonymous>,
     token_webhook: Option<TokenWebhookClient>,
-    /// For connections to node agents.
+    /// The TLS settings for connections to node agents.
     agent_tls: CurrentTls<rustls::ClientConfig>,
     proxy_tls: CurrentTls<rustls::ClientConfig>,
     verifies_kubelets: bool,

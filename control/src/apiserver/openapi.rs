@@ -34,7 +34,7 @@ const REVISION: u32 = 2;
 /// The documents of a set of kinds, built on first use and kept compressed.
 #[derive(Debug)]
 pub(crate) struct OpenApi {
-    /// By the path of their document.
+    /// The group versions, by the path of their document.
     groups: BTreeMap<String, GroupVersion>,
     built: Mutex<HashMap<DocumentId, Document>>,
 }

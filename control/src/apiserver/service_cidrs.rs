@@ -192,7 +192,7 @@ async fn reconcile_addresses(api: &Api) -> Result<(), ApiError> {
     results.into_iter().collect()
 }
 
-/// Of an IPAddress.
+/// A write of an IPAddress.
 enum Write {
     Create { holder: Arc<str> },
     Delete { revision: i64 },

@@ -25,8 +25,8 @@ pub(crate) struct TokenWebhookClient {
     issuer: Issuer,
     webhook: ReviewWebhook,
     calls: Semaphore,
-    /// By the hash of the review, so that no token is kept. Requests with the same token share one
-    /// call.
+    /// The answers, by the hash of the review, so that no token is kept. Requests with the same
+    /// token share one call.
     cache: Mutex<HashMap<[u8; 32], Arc<OnceCell<Cached>>>>,
 }
 

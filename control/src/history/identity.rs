@@ -34,7 +34,7 @@ pub(crate) struct Surroundings {
 /// The volume of a deleted claim.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Volume {
-    /// Or about to be deleted, or bound to another claim.
+    /// The volume is gone, about to be deleted, or bound to another claim.
     #[default]
     Gone,
     /// The claim can bind it as it is.

@@ -73,7 +73,7 @@ pub(crate) fn is_recorded(kind: &Kind, verb: Verb, user: &str) -> bool {
 pub(crate) struct RecordKey {
     pub pool: Pool,
     pub unix_us: u64,
-    /// Of the value before encryption.
+    /// The size of the value before encryption.
     pub size: usize,
     pub is_automatic: bool,
     pub subject: Subject,

@@ -144,8 +144,8 @@ impl Agent<'_> {
         self.renew_at(None).await
     }
 
-    /// Like [`Agent::renew`]. The certificate is also valid for `address`, if the request comes
-    /// from there.
+    /// Works like [`Agent::renew`]. The certificate is also valid for `address`, if the request
+    /// comes from there.
     ///
     /// # Errors
     /// As [`Agent::renew`].

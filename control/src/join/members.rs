@@ -74,7 +74,7 @@ pub(crate) fn step(members: &[Member], name: &str, peer_urls: &[String]) -> Resu
 pub(crate) struct Unstarted(BTreeMap<u64, Instant>);
 
 impl Unstarted {
-    /// Those of `members` that have had time enough to start. They have no data and no vote, so
+    /// Returns the `members` that have had time enough to start. They have no data and no vote, so
     /// removing them is safe.
     pub(crate) fn abandoned(&mut self, members: &[Member], now: Instant) -> Vec<u64> {
         let unstarted = members.iter().filter(|member| member.name.is_empty());

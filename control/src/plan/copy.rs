@@ -18,7 +18,7 @@ use crate::clock;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     Cluster,
-    /// Only the namespaces of the input: no nodes, classes or volumes.
+    /// The copy has only the namespaces of the input: no nodes, classes or volumes.
     Namespaces,
 }
 

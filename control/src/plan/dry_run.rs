@@ -33,7 +33,7 @@ const LOOKED_UP: [&str; 5] = [
 
 /// An object of the input, and its counterpart in the cluster.
 pub(super) struct Located {
-    /// With its namespace.
+    /// The object, with its namespace.
     pub given: Value,
     /// `None` for a kind that is not served.
     pub resource: Option<Resource>,
@@ -53,7 +53,7 @@ pub(super) struct Answer {
 
 pub(super) enum Refusal {
     Final(String),
-    /// It needs an object that does not exist or will change, which may be in the input.
+    /// The write needs an object that does not exist or will change, which may be in the input.
     Premature {
         needs: String,
         is_planned: bool,
@@ -68,7 +68,7 @@ pub(super) struct DryRun<'a> {
     planned: BTreeSet<(String, String)>,
     /// Groups and kinds whose definitions the input creates or changes.
     defined: BTreeSet<(String, String)>,
-    /// By API version.
+    /// The discovery documents, by API version.
     discovery: HashMap<String, Value>,
     pub notes: Vec<String>,
 }
@@ -188,7 +188,7 @@ impl<'a> DryRun<'a> {
         Ok(located.answered(applier, result))
     }
 
-    /// For an object that Helm deletes.
+    /// Tries the deletion, for an object that Helm deletes.
     pub(super) async fn delete(&self, located: Located, applier: &Applier) -> kube::Result<Answer> {
         let mut result = Ok(Value::Null);
         if let Some(resource) = &located.resource {

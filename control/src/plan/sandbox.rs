@@ -91,16 +91,16 @@ pub(super) struct Sandbox {
     pub scope: Scope,
     pub cluster: Cluster,
     pub view: ClusterView,
-    /// Not yet shown to the controllers.
+    /// These changes are not yet shown to the controllers.
     pub changes: Vec<Changed>,
     consulted: Consulted,
-    /// By plural and namespace, where a quota may apply.
+    /// The ledgers, by plural and namespace, where a quota may apply.
     ledgers: BTreeMap<(String, String), Ledger>,
     writes: u64,
     pub now: Timestamp,
 }
 
-/// By plural and key.
+/// The consulted objects, by plural and key.
 #[derive(Default)]
 struct Consulted(BTreeMap<String, BTreeMap<Key, Arc<Value>>>);
 
@@ -144,7 +144,7 @@ impl Sandbox {
         self.consulted.get("", "namespaces", None, name).is_some()
     }
 
-    /// Of a kind that the controllers cache.
+    /// Returns an object of a kind that the controllers cache.
     pub(super) fn get(&self, Target { resource, key }: &Target) -> Option<Value> {
         macro_rules! find {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {

@@ -11,7 +11,7 @@ use super::helm::{self, ReleaseName};
 
 /// The field manager of `kubectl apply --server-side`.
 pub(super) const KUBECTL: &str = "kubectl";
-/// That of a server's `--manifests` directory, which forces its changes.
+/// The manager of a server's `--manifests` directory, which forces its changes.
 const MANIFESTS: &str = "kontiki-manifests";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,12 +32,12 @@ pub(super) enum Choice {
         manager: String,
         forces: bool,
     },
-    /// Without a name if no live object tells it.
+    /// The release has no name if no live object tells it.
     Helm(Option<ReleaseName>),
 }
 
 pub(super) struct Choices {
-    /// In the order of the objects.
+    /// The choices are in the order of the objects.
     pub each: Vec<Choice>,
     /// Whether the input is all that its releases will contain, so that Helm deletes the rest.
     pub is_whole_release: bool,

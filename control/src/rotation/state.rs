@@ -51,9 +51,9 @@ pub struct State {
     /// others can begin.
     pub token_key_end_s: Option<u64>,
     token_key_end_revision: i64,
-    /// By member id.
+    /// The reports, by member id.
     pub reports: BTreeMap<u64, Report>,
-    /// By recipient.
+    /// The parcels, by recipient.
     pub(super) parcels: BTreeMap<String, Bytes>,
     /// Names by id. Only read while servers have to agree on something.
     pub members: BTreeMap<u64, String>,

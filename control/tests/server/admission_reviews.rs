@@ -22,10 +22,10 @@ struct Hooked {
 
 #[derive(Default)]
 struct Exchange {
-    /// Of the last call.
+    /// The request of the last call.
     request: Value,
     query: String,
-    /// For the next one.
+    /// The patch for the next call.
     patch: Value,
 }
 

@@ -78,7 +78,8 @@ pub fn erase_pods(config: &AgentConfig, has_created_kubelet_dir: bool) -> io::Re
     Ok(())
 }
 
-/// Like [`remove_tree`], but empties a directory that is a mount point, such as a disk for volumes.
+/// Works like [`remove_tree`], but empties a directory that is a mount point, such as a disk for
+/// volumes.
 ///
 /// # Errors
 /// The failure, with the path.

@@ -9,13 +9,13 @@ use super::lock_out::stop_pods;
 use crate::config::AgentConfig;
 use crate::error::AgentError;
 
-/// In the run directory: the range that the bridge and the running pods have.
+/// This file in the run directory has the range of the bridge and the running pods.
 const RANGE_FILE: &str = "pod-cidr";
 
 #[derive(Clone, Debug)]
 pub(super) enum Restart {
     KeepPods(String),
-    /// Also removes the pod network. Volumes stay.
+    /// The pods are stopped, and the pod network is removed. Volumes stay.
     StopPods(String),
 }
 

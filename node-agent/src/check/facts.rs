@@ -86,7 +86,7 @@ pub(super) struct Facts {
     pub is_root: bool,
     pub kernel_release: String,
     pub selinux: SeLinux,
-    /// Their names, and what has failed.
+    /// The name of each missing module, and what has failed.
     pub missing_modules: Vec<(&'static str, String)>,
     pub missing_controllers: Vec<&'static str>,
     pub taken_ports: Vec<(u16, &'static str, &'static str)>,

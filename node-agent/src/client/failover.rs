@@ -52,7 +52,7 @@ pub(crate) struct LockOut {
 }
 
 impl LockOut {
-    /// From the body of a 401.
+    /// Reads the reason from the body of a 401.
     fn read(body: &[u8]) -> Option<Self> {
         let status: serde_json::Value = serde_json::from_slice(body).ok()?;
         let is_node_deleted = status["reason"] == kontiki_rules::NODE_DELETED;

@@ -51,7 +51,7 @@ pub(crate) fn watch_node(client: &Client, name: &str) -> BoxStream<'static, Node
         .boxed()
 }
 
-/// Like [`watch_node`], with `None` for each list that lacks the Node, as after a restore.
+/// Works like [`watch_node`], with `None` for each list that lacks the Node, as after a restore.
 pub(crate) fn watch_node_or_absence(
     client: &Client,
     name: &str,
@@ -140,7 +140,7 @@ fn parse<K: Kind>(event: Event<Unparsed>) -> Result<Event<K>, Error> {
 /// would otherwise buffer it, and lose its text.
 #[derive(Clone, Debug)]
 struct Unparsed {
-    /// Only the resource version, at which the watcher resumes.
+    /// The metadata has only the resource version, at which the watcher resumes.
     metadata: ObjectMeta,
     json: Box<RawValue>,
 }

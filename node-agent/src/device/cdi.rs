@@ -37,7 +37,7 @@ struct Specification {
     /// `vendor/class`
     kind: String,
     devices: Vec<Named>,
-    /// For all of its devices.
+    /// These edits are for all of its devices.
     container_edits: Option<Edits>,
 }
 
@@ -88,7 +88,7 @@ struct HostMount {
 
 /// The specifications of this machine.
 pub(super) struct Registry {
-    /// Of each directory, the one with the highest priority first.
+    /// The files of each directory, the one with the highest priority first.
     files: Vec<Vec<(PathBuf, Specification)>>,
     /// A broken file is reported only when a device is not found.
     unreadable: Vec<String>,

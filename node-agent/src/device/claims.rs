@@ -67,7 +67,7 @@ pub(crate) struct Claims {
     records: Mutex<Records>,
     /// Held during a change of the records.
     saving: tokio::sync::Mutex<()>,
-    /// By [`Record::key`]. Held while the claim's drivers are called.
+    /// The locks are by [`Record::key`]. One is held while its claim's drivers are called.
     calling: KeyedLock<String>,
     changed: watch::Sender<()>,
     /// Ends the retries of [`Self::release`] with the agent.

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::messages::{Access, Candidates, Options};
 use crate::spec::{ContainerKind, containers_of, quantity};
 
-/// By resource name, such as `example.com/gpu`. Its JSON is the record on disk.
+/// The resources by their name, such as `example.com/gpu`. The JSON of this struct is the record on
+/// disk.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Inventory {
     pub resources: BTreeMap<String, Resource>,
@@ -20,7 +21,7 @@ pub(super) struct Resource {
     /// `None` until the plugin has listed its devices to this agent.
     #[serde(skip)]
     pub plugin: Option<Plugin>,
-    /// By pod uid, then by container name.
+    /// The assignments, by pod uid, then by container name.
     pub holders: BTreeMap<String, BTreeMap<String, Assignment>>,
 }
 
@@ -60,7 +61,7 @@ impl Inventory {
             .collect()
     }
 
-    /// Of the devices that a container holds.
+    /// Returns the health of the devices that a container holds.
     pub(super) fn health(&self, pod_uid: &str, container: &str) -> Vec<ResourceStatus> {
         let statuses = self.resources.iter().filter_map(|(name, resource)| {
             let ids = &resource.holders.get(pod_uid)?.get(container)?.ids;
@@ -224,7 +225,7 @@ fn needed(pod: &Pod, resource: &str) -> usize {
 /// Chooses the devices of one pod, container by container.
 pub(super) struct Chooser {
     free: BTreeSet<String>,
-    /// Those of init containers, which have ended when the next container starts.
+    /// The devices of init containers, which have ended when the next container starts.
     reusable: BTreeSet<String>,
 }
 

@@ -107,7 +107,7 @@ pub(super) struct DeviceSpec {
     pub container_path: String,
     #[prost(string, tag = "2")]
     pub host_path: String,
-    /// Of `r`, `w` and `m`.
+    /// The permissions consist of `r`, `w` and `m`.
     #[prost(string, tag = "3")]
     pub permissions: String,
 }

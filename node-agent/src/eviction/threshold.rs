@@ -87,7 +87,7 @@ impl Resource {
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Amount {
     Units(u64),
-    /// Of the capacity.
+    /// A share of the capacity.
     Percent(f64),
 }
 

@@ -50,7 +50,7 @@ pub struct CredentialProvider {
     program: PathBuf,
     settings: config::Provider,
     cache: Mutex<HashMap<Scope, (Instant, Vec<Credential>)>>,
-    /// By image, so that concurrent pulls run the program once.
+    /// The locks are by image, so that concurrent pulls run the program once.
     runs: KeyedLock<String>,
 }
 

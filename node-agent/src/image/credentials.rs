@@ -53,7 +53,8 @@ pub(crate) fn matching<'a>(
     found
 }
 
-/// Without the scheme and the API's version, which `docker login` adds.
+/// Returns the credential's pattern, without the scheme and the API's version, which `docker login`
+/// adds.
 fn pattern(credential: &Credential) -> String {
     let registry = credential
         .registry

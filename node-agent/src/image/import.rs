@@ -49,8 +49,8 @@ pub fn import(
     import_with_warnings(store, path, name, &|_| {})
 }
 
-/// Like [`import`]. Calls `warn` for an image of another platform, which is imported anyway, because
-/// the machine may have an emulator.
+/// Works like [`import`]. Calls `warn` for an image of another platform, which is imported anyway,
+/// because the machine may have an emulator.
 ///
 /// # Errors
 /// Likewise.
@@ -144,7 +144,7 @@ enum Format {
 
 struct Importer<'a> {
     store: &'a ImageStore,
-    /// As the user gave it.
+    /// The path is kept as the user gave it.
     path: &'a Path,
     /// What is read: the same, or its copy.
     file: &'a Path,
@@ -164,7 +164,8 @@ struct DockerImage {
 /// An image in the index of a layout.
 struct Listed {
     name: Option<String>,
-    /// Of its manifest, and of the index of all its platforms. A pod may pin either.
+    /// The digests of the image's manifest, and of the index of all its platforms. A pod may pin
+    /// either.
     digests: Vec<Digest>,
     manifest: Manifest,
 }

@@ -40,7 +40,7 @@ const WHITEOUT_PREFIX: &[u8] = b".wh.";
 const AUFS_PREFIX: &[u8] = b".wh..wh.";
 const OPAQUE_MARKER: &[u8] = b".wh..wh..opq";
 
-/// For directories without an archive entry.
+/// The mode for directories without an archive entry.
 const DIRECTORY_MODE: Mode = Mode::from_bits_truncate(0o755);
 /// Bytes written between two checks of the budget.
 const COPY_BYTES: u64 = 64 << 20;

@@ -50,7 +50,8 @@ pub(crate) const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const PROVIDER_OUTPUT_BYTES_MAX: u64 = 1 << 20;
 /// Cached responses of one credential provider. Further ones are not cached.
 pub(crate) const PROVIDER_CACHE_ENTRIES_MAX: usize = 1000;
-/// For a response's head, including the connection, and for the whole body of a document.
+/// This timeout is for a response's head, including the connection, and for the whole body of a
+/// document.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Fails a layer download that makes no progress.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);

@@ -140,7 +140,7 @@ impl fmt::Display for Platform {
     }
 }
 
-/// As the x86-64 psABI defines the levels.
+/// Returns the level of the CPU, as the x86-64 psABI defines the levels.
 #[cfg(target_arch = "x86_64")]
 fn level() -> usize {
     macro_rules! has {

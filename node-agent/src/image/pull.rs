@@ -214,8 +214,8 @@ impl PullingStore {
         }
     }
 
-    /// Also returns the failures of providers, for an error message. They do not fail the pull: the
-    /// image may be public.
+    /// Returns the node's credentials, and the failures of providers for an error message. They do
+    /// not fail the pull: the image may be public.
     async fn node_credentials(&self, image: &Reference) -> (Vec<Credential>, String) {
         let mut credentials = self.registries.credentials.clone();
         let mut failures = String::new();

@@ -18,7 +18,7 @@ use super::registry::{ManifestBytes, Session};
 use super::store::{ImageStore, Record};
 
 pub(super) struct Resolved {
-    /// Of the first document, which users see and pin.
+    /// The digest of the first document, which users see and pin.
     pub(super) digest: String,
     pub(super) content: Content,
 }

@@ -54,7 +54,7 @@ pub(crate) fn is_mounted(target: &Path) -> bool {
     })
 }
 
-/// Like [`make_private`], with another mode.
+/// Works like [`make_private`], with another mode.
 pub(crate) fn make_own(path: &Path, mode: u32) -> io::Result<()> {
     const STICKY: u32 = 0o1000;
 
@@ -95,7 +95,7 @@ impl Directory {
         })
     }
 
-    /// Like [`enter`](Self::enter), but fails on a mount point.
+    /// Works like [`enter`](Self::enter), but fails on a mount point.
     pub(crate) fn enter_same_mount(&self, name: &OsStr) -> io::Result<Self> {
         Ok(Self {
             fd: self.open_beneath(Path::new(name), DIRECTORY, ResolveFlags::NO_XDEV)?,

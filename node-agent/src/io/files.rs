@@ -162,7 +162,7 @@ impl Files {
         remove_from(&self.persistent_dir(), name.as_ref())
     }
 
-    /// On the tmpfs of the run directory.
+    /// Returns a volume's directory on the tmpfs of the run directory.
     pub fn memory_volume_dir(&self, uid: &str, volume: &str) -> PathBuf {
         self.memory_dir(uid).join(volume)
     }

@@ -77,7 +77,7 @@ fn path(service: &str, method: &str) -> PathAndQuery {
         .expect("invariant: method names are valid paths")
 }
 
-/// In the words of Go's gRPC library.
+/// Describes a failed call in the words of Go's gRPC library.
 pub(crate) fn failure(method: &str, status: &Status) -> CallError {
     let code = status.code();
     let message = format!(

@@ -22,12 +22,12 @@ pub enum IdMap {
     Whole,
     /// Ids from 0 up to some 65,536.
     Subordinate,
-    /// Only id 0: every file and process is root's.
+    /// Only id 0 is mapped, so every file and process is root's.
     Single,
 }
 
 impl IdMap {
-    /// It is read once, so a process that enters a user namespace must not ask before.
+    /// The map is read once, so a process that enters a user namespace must not ask before.
     pub fn of_this_process() -> Self {
         *OF_THIS_PROCESS
     }

@@ -119,7 +119,7 @@ struct State {
     ports: BTreeMap<Port, Served>,
     unsent_objects: BTreeSet<(Group, Name)>,
     unsent_ports: BTreeSet<Port>,
-    /// Those that are served, inherited or closing.
+    /// The sockets that are served, inherited or closing.
     sockets: BTreeMap<Port, Weak<OwnedFd>>,
     closing: Vec<Socket>,
 }
@@ -198,7 +198,7 @@ impl Desired {
             .insert(port, Arc::downgrade(socket));
     }
 
-    /// For a data plane that knows nothing yet.
+    /// Sends everything again, for a data plane that knows nothing yet.
     pub(crate) fn resend_all(&self) {
         let state = &mut *self.state.lock();
         state.unsent_ports = state.ports.keys().cloned().collect();

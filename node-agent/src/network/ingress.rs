@@ -65,7 +65,7 @@ pub(crate) enum Reply {
     Refuse(StatusCode, &'static str),
     /// The authentication service has neither admitted nor refused the client.
     Undecided(&'static str),
-    /// Its headers say all, as those of a redirect do.
+    /// The headers of this reply say all, as those of a redirect do.
     Empty(StatusCode, Box<HeaderMap>),
 }
 

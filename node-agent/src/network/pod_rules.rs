@@ -16,15 +16,15 @@ pub type Secured = oneshot::Sender<Result<(), String>>;
 
 /// What happens to a pod of this node, for [`policies`](super::policies::driver).
 pub enum OwnPod {
-    /// It has an address from now on. The answer follows when the rules for it are in force.
+    /// The pod has an address from now on. The answer follows when the pod's rules are in force.
     Connected {
         pod: Arc<Pod>,
         addresses: Vec<IpAddr>,
         secured: Option<Secured>,
     },
-    /// Its labels may have changed.
+    /// The pod's labels may have changed.
     Updated(Arc<Pod>),
-    /// By uid.
+    /// The pod with this uid has lost its address.
     Disconnected(String),
     /// The pods of an earlier agent are all connected.
     Recovered,

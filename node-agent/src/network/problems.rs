@@ -69,7 +69,7 @@ impl From<Panic> for Problem {
 #[derive(Debug)]
 pub(crate) struct Problems {
     recorder: Recorder,
-    /// By uid.
+    /// The problems, by uid.
     known: HashMap<String, Vec<Problem>>,
 }
 

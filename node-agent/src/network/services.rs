@@ -112,7 +112,7 @@ pub enum Target {
     /// There are endpoints, but the Service's traffic policy excludes them.
     Drop,
     Balance(Balance),
-    /// Only for clients in certain networks.
+    /// The target is only for clients in certain networks.
     Restricted(Balance, PrefixLengths),
 }
 

@@ -10,7 +10,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use sha2::{Digest as _, Sha256};
 
-/// Those with this address for pods. By default there are none.
+/// The agents that have this address for pods. By default there are none.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Siblings(pub(crate) Option<IpAddr>);
 

@@ -65,7 +65,7 @@ async fn await_write(data_dir: &Path, interval: Duration) {
     }
 }
 
-/// In place, so that it waits for no commit of a busy journal.
+/// Writes the file in place, so that the write waits for no commit of a busy journal.
 fn write(path: &Path) -> io::Result<()> {
     let mut file = File::options()
         .write(true)

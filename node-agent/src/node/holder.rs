@@ -23,7 +23,7 @@ use crate::client::api_backoff::retry;
 use crate::config::AgentConfig;
 use crate::limits::HOLDER_POLL_INTERVAL;
 
-/// In the run directory: the address with which this machine has last registered.
+/// This file in the run directory has the address with which the machine has last registered.
 const ADDRESS_FILE: &str = "node-address";
 
 /// The Node's address, unless it is this agent's.
@@ -106,7 +106,7 @@ enum Verdict {
 /// What has been seen of the other machine's Lease.
 #[derive(Default)]
 struct Holder {
-    /// By its clock, so only a change means something.
+    /// The time is by the holder's clock, so only a change means something.
     renew_time: Option<MicroTime>,
     changed_at: Option<Instant>,
     renewals: u32,

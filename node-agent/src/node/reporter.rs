@@ -140,7 +140,7 @@ pub(crate) struct NodeReporter {
     /// plugins may remove their configuration for a moment, which is no reason to replace pods.
     cni_problem: Mutex<Option<String>>,
     disk_problem: watch::Sender<Option<String>>,
-    /// Of the Node that this agent has registered.
+    /// The uid of the Node that this agent has registered.
     uid: OnceLock<Option<String>>,
     /// Name, labels and spec of the Node, as last seen.
     seen: Mutex<Node>,
@@ -515,7 +515,7 @@ impl OwnNode for NodeReporter {
     }
 }
 
-/// In the words of a kubelet, for which people search.
+/// Describes the problem in the words of a kubelet, for which people search.
 fn cni_problem(config: &AgentConfig) -> Option<String> {
     let error = (config.network == Mode::Cni)
         .then(|| config.cni.check())?

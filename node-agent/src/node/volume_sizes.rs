@@ -95,7 +95,7 @@ pub(crate) async fn follow(client: &Client, context: &Context, recorder: &Record
     }
 }
 
-/// By the directory of the volume.
+/// Returns the uses of volumes, by the directory of the volume.
 fn uses(context: &Context) -> BTreeMap<PathBuf, Use> {
     let own = context.files.persistent_dir();
     let mut uses = BTreeMap::new();

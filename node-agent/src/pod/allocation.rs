@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 pub(crate) struct Allocation {
     /// `spec.resources`.
     pod: Option<ResourceRequirements>,
-    /// By name.
+    /// The resources of each container, by name.
     containers: BTreeMap<String, ResourceRequirements>,
 }
 

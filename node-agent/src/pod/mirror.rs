@@ -13,7 +13,7 @@ const FILE: &str = "kontiki/manifest";
 
 #[derive(Debug)]
 pub(crate) struct Mirror {
-    /// Of the manifest's contents.
+    /// The hash of the manifest's contents.
     hash: String,
     /// Untyped, so that the API server sees and rejects unknown fields.
     pod: Value,

@@ -17,7 +17,7 @@ impl RestartPolicy {
         Self::named(spec.restart_policy.as_deref().unwrap_or_default())
     }
 
-    /// That of a container, if it differs from the pod's.
+    /// Returns the policy of a container, if it differs from the pod's.
     pub(crate) fn of_container(container: &Container) -> Option<Self> {
         container
             .restart_policy

@@ -10,14 +10,14 @@ use super::allocation::Allocation;
 use crate::spec::resources::{Allocatable, ephemeral_storage, pod_amounts};
 use crate::spec::{huge_pages, spec_of};
 
-/// In the order in which a kubelet reports them.
+/// The resources are in the order in which a kubelet reports them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Resource {
     Pods,
     Cpu,
     Memory,
     EphemeralStorage,
-    /// With its full name, such as `hugepages-2Mi`.
+    /// The text is the resource's full name, such as `hugepages-2Mi`.
     HugePages(String),
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Shortage {
 /// What the node has granted to a pod.
 #[derive(Debug, Clone)]
 pub(crate) struct Grant {
-    /// With the granted requests and limits.
+    /// The pod, with the granted requests and limits.
     pub pod: Arc<Pod>,
     pub room: Room,
     pub deferred: Option<DeferredResize>,

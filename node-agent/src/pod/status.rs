@@ -222,7 +222,7 @@ fn own_conditions(machine: &Machine, phase: Phase) -> Vec<OwnCondition> {
     own
 }
 
-/// They only exist during a resize.
+/// Returns the conditions that exist only during a resize.
 fn resize_conditions(machine: &Machine) -> impl Iterator<Item = OwnCondition> {
     let Resizing {
         deferred, error, ..

@@ -32,7 +32,7 @@ const PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
 pub(super) enum ProfileError {
     #[error("apparmor is not supported: {0}")]
     Unsupported(&'static str),
-    /// In the words of containerd.
+    /// The message is in the words of containerd.
     #[error("apparmor profile not found {0}")]
     NotFound(String),
     #[error("cannot load the default AppArmor profile with {PARSER}: {0}")]

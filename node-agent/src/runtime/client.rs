@@ -119,9 +119,9 @@ struct Pod {
     plan: SandboxPlan,
     connection: Connection,
     shim: ShimProcess,
-    /// Of the protocol.
+    /// The version of the protocol.
     shim_version: u32,
-    /// As planned, or since the last resize.
+    /// The shares as planned, or as of the last resize.
     cpu_shares: AtomicU64,
     /// Set before the shim is asked to exit, so that its exit is not reported as a loss.
     removing: AtomicBool,

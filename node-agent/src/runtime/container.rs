@@ -66,7 +66,7 @@ pub(super) struct Launched {
 pub(super) enum PidNamespace<'a> {
     New,
     Node,
-    /// That of a running process.
+    /// The namespace of a running process.
     Of(BorrowedFd<'a>),
 }
 

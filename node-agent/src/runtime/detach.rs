@@ -21,7 +21,7 @@ pub(super) fn take_agent(name: &CStr) -> io::Result<OwnedFd> {
     Ok(agent)
 }
 
-/// Like [`take_agent`], and leaves the agent's terminal and working directory.
+/// Works like [`take_agent`], and leaves the agent's terminal and working directory.
 pub(crate) fn detach(name: &CStr) -> io::Result<OwnedFd> {
     rustix::process::setsid()?;
     rustix::process::chdir(c"/")?;

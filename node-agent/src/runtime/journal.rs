@@ -41,7 +41,7 @@ pub(super) enum Record {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ShimState {
     pub(super) sandbox: Option<(SandboxPlan, Sandbox)>,
-    /// In start order.
+    /// The containers are in start order.
     pub(super) containers: Vec<ContainerRecord>,
 }
 

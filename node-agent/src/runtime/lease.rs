@@ -33,7 +33,7 @@ pub(super) struct Fence {
 }
 
 impl Fence {
-    /// For a pod that the cluster has confirmed during `period`.
+    /// Makes the fence for a pod that the cluster has confirmed during `period`.
     pub(super) fn new(period: u64, delay: Duration) -> Self {
         Self {
             period,

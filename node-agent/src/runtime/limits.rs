@@ -99,16 +99,16 @@ pub const CNI_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which a DEL that has failed is repeated.
 pub(crate) const CNI_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// For each command of an OCI runtime, which is then killed. Two must fit into
+/// Each command of an OCI runtime gets this long, and is then killed. Two must fit into
 /// [`SHIM_REPLY_TIMEOUT`].
 pub const OCI_RUNTIME_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// For all hooks of a container that have no `timeout`. The running one is then killed. Less than
-/// [`SHIM_REPLY_TIMEOUT`], because the shim answers nothing meanwhile.
+/// All hooks of a container that have no `timeout` get this long together. The running hook is then
+/// killed. This is less than [`SHIM_REPLY_TIMEOUT`], because the shim answers nothing meanwhile.
 pub(crate) const HOOKS_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// For loading the default AppArmor profile. The parser is then killed, and the next container
-/// tries again.
+/// This timeout is for loading the default AppArmor profile. The parser is then killed, and the
+/// next container tries again.
 pub(super) const APPARMOR_PARSER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time without a new pod after which the spare sandbox is replaced. Most pods have started by

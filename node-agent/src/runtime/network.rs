@@ -62,7 +62,7 @@ pub(crate) struct NodeNetwork {
     bridge: String,
     has_cni: bool,
     pub(super) ranges: OnceLock<Networks>,
-    /// Of the IPv4 range. A pod has the same offset in the IPv6 one.
+    /// The allocator of the IPv4 range. A pod has the same offset in the IPv6 one.
     ipam: Mutex<Option<Ipam>>,
     /// Addresses of recovered pods, reserved before the podCIDR was known.
     early: Mutex<Vec<IpAddr>>,
@@ -71,7 +71,7 @@ pub(crate) struct NodeNetwork {
     ports: Mutex<BTreeSet<u32>>,
     /// How the last repair has left them.
     are_ports_isolated: Mutex<Option<bool>>,
-    /// Of new pods.
+    /// The MTU of new pods.
     mtu: AtomicU32,
     has_boundary_rules: AtomicBool,
     started: std::time::Instant,

@@ -26,7 +26,8 @@ pub struct SandboxPlan {
     pub pod_uid: String,
     pub namespace: String,
     pub name: String,
-    /// At most 63 bytes. Ignored with [`NetworkMode::Host`], which keeps the node's hostname.
+    /// The hostname has at most 63 bytes. It is ignored with [`NetworkMode::Host`], which keeps the
+    /// node's hostname.
     pub hostname: String,
     #[serde(default)]
     pub network: NetworkMode,
@@ -100,10 +101,10 @@ fn default_shm_size() -> u64 {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TmpfsPlan {
-    /// In bytes. `None` is the kernel's default, half of the memory.
+    /// The size is in bytes. `None` is the kernel's default, half of the memory.
     pub size: Option<u64>,
     pub mode: u32,
-    /// Of its root directory. `None` is root.
+    /// The group of its root directory. `None` is root.
     #[serde(default)]
     pub group: Option<u32>,
 }
@@ -166,7 +167,8 @@ pub struct ContainerPlan {
     /// created, are skipped.
     #[serde(default)]
     pub writable_paths: Vec<PathBuf>,
-    /// Not empty. `argv[0]` is searched for in the container's `PATH` unless it contains a slash.
+    /// The argv is not empty. `argv[0]` is searched for in the container's `PATH` unless it
+    /// contains a slash.
     pub argv: Vec<String>,
     /// `NAME=value`. The runtime adds a default `PATH`, and `HOME` from the image's `passwd`, when
     /// absent. Here and in `argv`, bytes that are not UTF-8 are [escaped](super::raw_bytes).
@@ -397,7 +399,7 @@ pub struct Sandbox {
     pub pod_uid: String,
     /// `None` with [`NetworkMode::Host`].
     pub ip: Option<IpAddr>,
-    /// With dual stack.
+    /// The pod has a second address with dual stack.
     #[serde(default)]
     pub second_ip: Option<IpAddr>,
     pub shim_pid: u32,
@@ -413,7 +415,7 @@ impl Sandbox {
 /// A running container: `execve` has succeeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Started {
-    /// In the node's PID namespace.
+    /// The process ID in the node's PID namespace.
     pub pid: u32,
     pub started_at: SystemTime,
 }

@@ -34,7 +34,7 @@ pub(super) fn decode(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// With U+FFFD for such bytes, for OCI runtimes and older shims, which take only text.
+/// Replaces such bytes by U+FFFD, for OCI runtimes and older shims, which take only text.
 pub(super) fn lossy(texts: &[String]) -> Vec<String> {
     texts
         .iter()

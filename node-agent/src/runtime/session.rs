@@ -31,7 +31,7 @@ use super::sys;
 pub struct ExecRequest {
     /// `argv[0]` is searched for in the container's `PATH` unless it contains a slash.
     pub argv: Vec<String>,
-    /// Without it, the process reads from `/dev/null`, or from an idle terminal.
+    /// Without stdin, the process reads from `/dev/null`, or from an idle terminal.
     pub stdin: bool,
     pub tty: bool,
 }

@@ -61,7 +61,7 @@ struct Shim {
     driver: Box<dyn CgroupDriver>,
     empty: Option<EmptySandbox>,
     sandbox: Option<ShimSandbox>,
-    /// Of an exclusive pod.
+    /// The lease of an exclusive pod.
     lease: Option<LeaseWatch>,
     state: ShimState,
     /// Keyed by first token.

@@ -87,7 +87,7 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
     lines.join("\n")
 }
 
-/// As by Go's `strconv.Quote`, which readers of these files undo.
+/// Escapes a character as by Go's `strconv.Quote`, which readers of these files undo.
 fn escaped(character: char) -> String {
     let code = u32::from(character);
     match character {

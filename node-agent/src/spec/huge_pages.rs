@@ -16,7 +16,7 @@ const MEDIUM: &str = "HugePages";
 /// The bytes that a node has, by the bytes of a page.
 pub(crate) type Pools = BTreeMap<u64, u64>;
 
-/// In the words of a kubelet.
+/// The messages are in the words of a kubelet.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MediumError {
     #[error(
@@ -27,7 +27,7 @@ pub(crate) enum MediumError {
     Ambiguous,
 }
 
-/// For the Node's status.
+/// Lists the capacity for the Node's status.
 pub(crate) fn capacity(pools: &Pools) -> impl Iterator<Item = (String, Quantity)> {
     pools
         .iter()

@@ -34,7 +34,7 @@ impl Amounts {
         Self::of(container.resources.as_ref()).within(&Self::of(spec.resources.as_ref()))
     }
 
-    /// With the pod's limits in place of missing ones.
+    /// Returns the amounts with the pod's limits in place of missing ones.
     pub(crate) fn within(self, pod: &Self) -> Self {
         Self {
             cpu_limit_milli: self.cpu_limit_milli.or(pod.cpu_limit_milli),

@@ -49,8 +49,8 @@ pub(crate) enum Source {
     /// A block device, or a directory. Unlike a `hostPath`, that follows the pod's `fsGroup`.
     Local {
         path: PathBuf,
-        /// It was provisioned for the claim, and no pod has run with it. Only then may the
-        /// directory be missing.
+        /// Whether the volume was provisioned for the claim, and no pod has run with it. Only then
+        /// may the directory be missing.
         is_new: bool,
     },
     HostPath {

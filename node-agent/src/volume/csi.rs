@@ -427,7 +427,7 @@ impl Csi {
     }
 }
 
-/// That of a block volume is a file.
+/// Removes a mount point, which for a block volume is a file.
 fn remove_mount_point(path: &Path) -> io::Result<()> {
     match std::fs::remove_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory && !path.is_symlink() => {

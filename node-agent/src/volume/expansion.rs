@@ -161,7 +161,8 @@ mod tests {
 
     use super::*;
 
-    /// For a volume that has grown to 2 bytes: whether the expansion is due and already reported.
+    /// Checks a volume that has grown to 2 bytes. Returns whether the expansion is due and already
+    /// reported.
     fn check(status: &Value, known_bytes: i64) -> Option<bool> {
         let claim = serde_json::from_value(json!({"status": status})).unwrap();
         let volume = serde_json::from_value(json!({"spec": {"capacity": {STORAGE: "2"}}})).unwrap();

@@ -17,7 +17,7 @@ use crate::io::directory::{component, is_mounted};
 use crate::io::files::Files;
 
 pub(crate) const EMPTY_DIR: &str = "kubernetes.io~empty-dir";
-/// Its entries have the names of the PersistentVolumes.
+/// The entries of this directory have the names of the PersistentVolumes.
 pub(crate) const LOCAL: &str = "kubernetes.io~local-volume";
 
 /// The pod does not depend on it, so a failure is only a warning.

@@ -248,7 +248,7 @@ impl LocalVolumes {
         results.into_iter().collect()
     }
 
-    /// For volumes on a disk of their own, which eviction does not watch.
+    /// Makes room for volumes on a disk of their own, which eviction does not watch.
     fn keep_room(&self) -> io::Result<()> {
         let is_short = || {
             let disk = rustix::fs::statvfs(&self.dir)?;

@@ -366,7 +366,7 @@ pub enum VolumeLocation {
     Image(Vec<PathBuf>),
 }
 
-/// Its name in earlier releases.
+/// This was the type's name in earlier releases.
 #[doc(hidden)]
 pub use self::VolumeLocation as Place;
 

@@ -79,7 +79,7 @@ pub fn release(parent: &Path, name: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Also false for an agent without root.
+/// This is also false for an agent without root.
 fn has_quotas(volume: &Directory) -> bool {
     project::quota(volume.as_fd(), 0).is_ok()
 }

@@ -33,7 +33,7 @@ impl Pod {
 /// A node with both pods running.
 pub(crate) struct Pods {
     pub(crate) node: Node,
-    /// In the order of [`Pod::ALL`].
+    /// The shims are in the order of [`Pod::ALL`].
     shims: Vec<u32>,
     attempt: u32,
 }

@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::artifacts::Artifact;
 use crate::registry::{Access, Registry};
 
-/// For `user:p@ss`.
+/// The header for `user:p@ss`.
 const PROXY_LOGIN: &str = "proxy-authorization: basic dxnlcjpwqhnz";
 
 type Log = Arc<Mutex<Vec<String>>>;
@@ -96,7 +96,7 @@ async fn socks_proxy(server: &str) -> String {
 }
 
 struct Certificates {
-    /// Its own authority, as from `openssl req -x509`.
+    /// The certificate is its own authority, as from `openssl req -x509`.
     authority: CertifiedIssuer<'static, KeyPair>,
     /// Signed by the authority.
     leaf: (CertificateDer<'static>, KeyPair),

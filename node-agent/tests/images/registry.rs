@@ -33,9 +33,9 @@ pub(crate) enum Fault {
     Status(u16),
     /// The connection breaks after half of the bytes.
     Truncated,
-    /// Like `Truncated`, but a request for the rest succeeds.
+    /// This is like `Truncated`, but a request for the rest succeeds.
     Interrupted,
-    /// Like `Truncated` for the first request. Ranges are ignored.
+    /// This is like `Truncated` for the first request. Ranges are ignored.
     TruncatedOnce,
     /// This status for the first request.
     StatusOnce(u16),
@@ -70,7 +70,8 @@ struct Content {
     /// `<repository>:<tag>` → manifest or index.
     tags: HashMap<String, Vec<u8>>,
     blobs: HashMap<String, Vec<u8>>,
-    /// By digest, or `<repository>:<tag>`. For HEAD requests, the key starts with `HEAD `.
+    /// The faults, by digest, or `<repository>:<tag>`. For HEAD requests, the key starts with
+    /// `HEAD `.
     faults: HashMap<String, Fault>,
     /// Number of requests, by the same keys.
     served: HashMap<String, usize>,

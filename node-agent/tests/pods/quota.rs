@@ -41,7 +41,7 @@ impl Drop for Disk {
     }
 }
 
-/// As `df` shows it.
+/// Returns the size as `df` shows it.
 fn size(path: &Path) -> u64 {
     let stat = rustix::fs::statvfs(path).unwrap();
     stat.f_blocks * stat.f_frsize

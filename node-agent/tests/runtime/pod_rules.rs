@@ -20,9 +20,9 @@ use serde_json::{Value, json};
 use crate::support::{Node, on_a_node, sandbox};
 
 const PORT: u16 = 5432;
-/// For what should work.
+/// The wait for what should work.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// For what should not.
+/// The wait for what should not work.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Pods without containers. Threads of the test use their networks.

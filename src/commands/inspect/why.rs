@@ -142,7 +142,7 @@ async fn pod(client: &Client, namespace: &str, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Only the API server's message, without the whole Status.
+/// Keeps only the API server's message, without the whole Status.
 pub fn plain(error: kube::Error) -> anyhow::Error {
     match error {
         kube::Error::Api(status) => anyhow!(escaped(&status.message).into_owned()),

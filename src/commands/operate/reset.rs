@@ -197,7 +197,7 @@ impl Arguments {
         Ok(())
     }
 
-    /// They would keep the machine from founding a cluster.
+    /// Removes the marks, which would keep the machine from founding a cluster.
     fn remove_mount_marks(&self) {
         if self.server || self.keep_data {
             return;
@@ -312,7 +312,7 @@ fn remove_if_empty(dir: Option<&Path>) {
     let _ = dir.map(fs::remove_dir);
 }
 
-/// Without that of `fsck`, which belongs to the disk.
+/// Lists a directory without the entry of `fsck`, which belongs to the disk.
 fn entries(dir: &Path) -> Vec<PathBuf> {
     let all = fs::read_dir(dir)
         .into_iter()

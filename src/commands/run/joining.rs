@@ -18,7 +18,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub const TOKEN_VARIABLE: &str = "KONTIKI_TOKEN";
-/// In a data directory: the fingerprint in the last token that was found to be of its cluster.
+/// This file in a data directory has the fingerprint in the last token that was found to be of its
+/// cluster.
 const AUTHORITY_FILE: &str = "join-authority";
 
 #[derive(clap::Args, Clone, Debug)]

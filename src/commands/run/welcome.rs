@@ -22,7 +22,7 @@ pub struct Welcome<'a> {
     /// One sentence.
     pub state: &'a str,
     pub kubeconfig: &'a Path,
-    /// Only at the first start of a cluster.
+    /// There is an invitation only at the first start of a cluster.
     pub invitation: Option<Invitation>,
 }
 
@@ -76,7 +76,7 @@ impl Welcome<'_> {
 }
 
 impl Invitation {
-    /// For a server, and for a node agent.
+    /// Returns the commands for a server, and for a node agent.
     async fn commands(&self) -> Result<Vec<String>> {
         let mut commands = Vec::new();
         for role in [Role::Server, Role::Agent] {

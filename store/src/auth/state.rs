@@ -38,7 +38,7 @@ pub struct AuthState {
     pub(super) revision: u64,
     pub(super) users: BTreeMap<String, Arc<User>>,
     pub(super) roles: BTreeMap<String, Arc<Role>>,
-    /// By user; derived from `users` and `roles`.
+    /// The grants of each user, which are derived from `users` and `roles`.
     pub(super) grants: BTreeMap<String, Arc<Grants>>,
 }
 

@@ -177,7 +177,8 @@ impl<'a, S: Source + ?Sized> LiveKeys<'a, S> {
 
 const COMPACTIONS: [&[u8]; 2] = [FINISHED_COMPACTION, SCHEDULED_COMPACTION];
 
-/// It is the snapshot's revision if the newest changes were deletions that have been compacted.
+/// The floor is the snapshot's revision if the newest changes were deletions that have been
+/// compacted.
 fn compaction_floor<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<i64, BoltError> {
     // An empty store is at revision 1.
     let mut floor = 1;

@@ -6,7 +6,7 @@ use super::notice::Notice;
 use crate::tls::settings::TlsSettings;
 use crate::url::{Address, Url};
 
-/// At most one warning for the client ports and one for the peer ports.
+/// Returns at most one warning for the client ports and one for the peer ports.
 pub fn warnings(clients: &[Listener], peers: &[Url]) -> Vec<Notice> {
     let clients = clients
         .iter()

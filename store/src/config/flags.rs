@@ -14,7 +14,7 @@ use crate::limits;
 /// One flag.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
-    /// Without dashes.
+    /// The name, without dashes.
     pub name: &'static str,
     pub kind: Kind,
     /// etcd's, in command-line syntax. [`Flag::effective_default`] is the one to show.
@@ -93,7 +93,7 @@ pub enum Group {
     Tracing,
     Features,
     Unsafe,
-    /// Not listed.
+    /// The flag is not listed.
     Hidden,
 }
 
@@ -127,7 +127,8 @@ impl Group {
 }
 
 impl Flag {
-    /// For example `ETCD_INITIAL_CLUSTER` for `initial-cluster`.
+    /// Returns the name of the flag's variable, such as `ETCD_INITIAL_CLUSTER` for
+    /// `initial-cluster`.
     pub fn environment(&self) -> String {
         format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"))
     }

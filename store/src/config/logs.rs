@@ -24,7 +24,7 @@ pub enum LogLevel {
     Info,
     Warn,
     Error,
-    /// Only [`FATAL`] events: why the process cannot start, or exits.
+    /// This level shows only [`FATAL`] events: why the process cannot start, or exits.
     Fatal,
 }
 
@@ -43,7 +43,7 @@ pub enum LogOutput {
     File(PathBuf),
 }
 
-/// With the field names of etcd's JSON.
+/// The fields have the names of etcd's JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct LogRotation {

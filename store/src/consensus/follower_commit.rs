@@ -26,11 +26,11 @@ use crate::transport::{Kind, Lane};
 pub(super) struct FollowerCommit {
     core: Core,
     clients: Arc<Clients>,
-    /// By this member, as a leader.
+    /// What this member has announced as a leader.
     announced: Mutex<Announced>,
     /// The followers that get no announcements for now.
     withheld: Mutex<BTreeSet<MemberId>>,
-    /// From other members. An entry is announced only by the leader in its id.
+    /// What other members have announced. An entry is announced only by the leader in its id.
     received: Mutex<Received>,
     has_received: Notify,
 }

@@ -31,7 +31,7 @@ use crate::transport::{Kind, Lane};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Testimony {
     pub(crate) vote: Vote,
-    /// It has committed no later entry by itself.
+    /// The follower has committed no later entry by itself.
     pub(crate) commit_bound: Option<LogId>,
 }
 

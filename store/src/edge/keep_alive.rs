@@ -64,7 +64,7 @@ struct Renewal {
 #[derive(Default)]
 struct Round {
     answers: Vec<(usize, Answer)>,
-    /// They wait for an entry about their lease, in a round of their own.
+    /// These renewals wait for an entry about their lease, in a round of their own.
     postponed: Vec<Renewal>,
 }
 

@@ -71,12 +71,13 @@ impl Network for Tcp {
     }
 }
 
-/// Like [`Tcp`], but calls from this source address, if there is one.
+/// Works like [`Tcp`], but calls from this source address, if there is one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TcpFrom(pub(crate) Option<IpAddr>);
 
 impl TcpFrom {
-    /// As etcd's gate `SetMemberLocalAddr`: the first address in these URLs that peers can reach.
+    /// Takes the first address in these URLs that peers can reach, as etcd's gate
+    /// `SetMemberLocalAddr` does.
     pub(crate) fn advertised(peer_urls: &[String]) -> Self {
         let addresses = peer_urls
             .iter()

@@ -58,7 +58,7 @@ impl Tasks {
         self.spawner.spawn(self.tracker.track_future(task));
     }
 
-    /// For tasks that a shutdown does not wait for.
+    /// Returns the spawner for tasks that a shutdown does not wait for.
     pub(crate) fn spawner(&self) -> &Spawner {
         &self.spawner
     }

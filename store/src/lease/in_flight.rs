@@ -21,7 +21,7 @@ pub(crate) enum Proposal {
 
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
-    /// With their number, because clients may choose the same id.
+    /// The grants are counted, because clients may choose the same id.
     grants: BTreeMap<(Term, LeaseId), usize>,
     expiries: BTreeSet<(Term, LeaseId)>,
 }

@@ -13,9 +13,9 @@ use crate::limits::COMPACTION_HASHES_KEPT;
 
 #[derive(Default)]
 pub(crate) struct KeptHashes {
-    /// At revisions that were above the compaction floor.
+    /// The hashes at revisions that were above the compaction floor.
     recent: BTreeMap<i64, HashKvResponse>,
-    /// At revisions that have been the floor.
+    /// The hashes at revisions that have been the floor.
     at_floors: BTreeMap<i64, HashKvResponse>,
 }
 

@@ -15,7 +15,7 @@ const DEPTHS: usize = 2;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Usage {
-    /// Within the last hour, or since the member has started.
+    /// The growth within the last hour, or since the member has started.
     pub growth_bytes: i64,
     /// The largest first. As with `du`, one includes those below it.
     pub prefixes: Vec<Prefix>,

@@ -28,8 +28,8 @@ pub struct Peer {
 pub struct Timing {
     pub heartbeat: Duration,
     pub election_min: Duration,
-    /// Also the duration of the leader lease: for this long after contact with a leader, a member
-    /// votes for no other.
+    /// This is also the duration of the leader lease: for this long after contact with a leader, a
+    /// member votes for no other.
     pub election_max: Duration,
     /// Timeout of a request, which covers the wait for a leader and a quorum: etcd's five seconds
     /// plus two election timeouts. Unless configured, these are etcd's, which are longer than the
@@ -61,11 +61,11 @@ pub struct Tuning {
     pub keep_entries: u64,
     /// The most that they may take.
     pub keep_bytes: u64,
-    /// For recent values, and again for recent events, up to [`limits::WATCH_RING_BYTES`]. Older
-    /// ones are read from disk.
+    /// The memory for recent values, and again for recent events, up to
+    /// [`limits::WATCH_RING_BYTES`]. Older ones are read from disk.
     pub cache_bytes: usize,
     pub segment_bytes: u64,
-    /// For the newest log entries.
+    /// The memory for the newest log entries.
     pub log_cache_bytes: usize,
     /// Unflushed data at which the database flushes on its own.
     pub write_buffer_bytes: usize,
@@ -117,7 +117,8 @@ pub struct MemberConfig {
     pub warn_apply: Duration,
     pub auth: AuthOptions,
     pub maintenance: MaintenanceOptions,
-    /// Only reported in the metrics. Gates with an effect are also part of the options above.
+    /// The gates are only reported in the metrics. Gates with an effect are also part of the
+    /// options above.
     pub gates: FeatureGates,
     /// The newest data format that this member reads. Tests raise it to play a later release.
     pub format_max: u16,

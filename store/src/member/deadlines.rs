@@ -39,7 +39,7 @@ struct State {
 struct Primary {
     term: Term,
     lessor: Lessor,
-    /// Of the lease table, as far as the lessor knows it.
+    /// The version of the lease table, as far as the lessor knows it.
     version: u64,
 }
 

@@ -43,7 +43,7 @@ pub(super) struct ElectionTimer {
     silence: Duration,
     /// Elections in a row without a winner; on the leader, cycles without a quorum.
     failures: u32,
-    /// Between 0 and 1. Keeps members from campaigning together.
+    /// The jitter is between 0 and 1. It keeps members from campaigning together.
     jitter: f64,
     round_trip: Duration,
     /// How much later than usual the next heartbeat is due.
@@ -84,7 +84,7 @@ impl ElectionTimer {
         self.jitter = jitter;
     }
 
-    /// On a follower, the round trip to its leader; otherwise that to the farthest member.
+    /// Sets the round trip to the leader on a follower, and otherwise that to the farthest member.
     pub(super) fn set_round_trip(&mut self, round_trip: Duration) {
         self.round_trip = round_trip;
     }

@@ -226,8 +226,8 @@ impl Leases {
         }
     }
 
-    /// Only in `term`: the holder may have renewed the lease with a successor while this member
-    /// stalled.
+    /// Revokes a lease only in `term`: the holder may have renewed the lease with a successor while
+    /// this member stalled.
     async fn revoke(&self, term: Term, ticket: Ticket) {
         let lease = ticket.lease;
         let revoke = Command::LeaseRevoke(pb::LeaseRevokeRequest { id: lease.0 });

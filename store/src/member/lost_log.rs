@@ -94,7 +94,7 @@ impl Origin {
     }
 }
 
-/// At the start, so that the usual case ends with an error instead of an exit.
+/// This runs at the start, so that the usual case ends with an error instead of an exit.
 pub(super) async fn refuse_if_known(
     config: &MemberConfig,
     clients: &Clients,

@@ -24,20 +24,20 @@ pub struct Overview {
     pub applied: LogIndex,
     /// How long the log's current write has waited for the disk.
     pub disk_wait: Duration,
-    /// Its disk is older than what it has promised, and it has not caught up yet.
+    /// Whether the member's disk is older than what it has promised, and it has not caught up yet.
     pub is_rolled_back: bool,
     /// Members that its small messages reach, but its large ones do not, or too slowly.
     pub degraded_links: Vec<MemberId>,
     pub members: Vec<ListedMember>,
-    /// Those members that count for the quorum.
+    /// The members that count for the quorum.
     pub voters: Vec<MemberId>,
     pub size_bytes: u64,
     pub usage: Usage,
     /// `None` is no limit.
     pub quota_bytes: Option<u64>,
-    /// Those of this member, by etcd's names.
+    /// The alarms of this member, by etcd's names.
     pub alarms: Vec<String>,
     pub format: u16,
-    /// From the program that embeds the member.
+    /// A note from the program that embeds the member.
     pub note: serde_json::Value,
 }

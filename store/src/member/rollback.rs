@@ -39,7 +39,7 @@ const MARKER: &str = "rolled-back";
 pub(super) struct Rollback {
     replica: Arc<Replica>,
     lost_log: Arc<LostLog>,
-    /// It has started without a log, which is the business of `lost_log`.
+    /// Whether the member has started without a log, which is the business of `lost_log`.
     is_new: bool,
     state: Mutex<State>,
     reported: Notify,

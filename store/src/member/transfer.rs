@@ -54,7 +54,7 @@ pub(super) async fn transfer_leadership(
     }
 }
 
-/// Like [`transfer_leadership`], but waits until the request's deadline.
+/// Works like [`transfer_leadership`], but waits until the request's deadline.
 pub(super) async fn move_leader(replica: &Replica, to: MemberId) -> Result<(), StoreError> {
     let deadline = replica.deadline();
     // A slow transfer may still succeed.

@@ -27,7 +27,7 @@ pub struct ApplyMetrics {
 }
 
 impl Default for ApplyMetrics {
-    /// Not exported.
+    /// These metrics are not exported.
     fn default() -> Self {
         Self::new(&Registry::new())
     }

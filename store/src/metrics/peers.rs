@@ -33,14 +33,14 @@ pub struct PeerTraffic {
 }
 
 impl Default for PeerMetrics {
-    /// Not exported.
+    /// These metrics are not exported.
     fn default() -> Self {
         Self::new(&Registry::new())
     }
 }
 
 impl Default for PeerTraffic {
-    /// Not exported.
+    /// These metrics are not exported.
     fn default() -> Self {
         PeerMetrics::default().peer(MemberId(0))
     }

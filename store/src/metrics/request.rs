@@ -91,8 +91,8 @@ impl From<&AuthCommand> for RequestKind {
 
 pub struct RequestMetrics {
     durations: HistogramVec,
-    /// By kind and success. Created on the first request, because most kinds never occur and would
-    /// fill pages with zeros.
+    /// The histograms by kind and success. Each is created on its first request, because most kinds
+    /// never occur and would fill pages with zeros.
     known: [[OnceLock<Histogram>; 2]; KINDS],
 }
 

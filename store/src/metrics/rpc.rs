@@ -77,7 +77,7 @@ pub struct Method {
     received: AtomicU64,
     sent: AtomicU64,
     handled: [AtomicU64; CODES.len()],
-    /// Only with `--metrics=extensive`.
+    /// This exists only with `--metrics=extensive`.
     handling: OnceLock<Histogram>,
     /// etcd's dedicated histogram for this method, by success.
     timed: Option<[Histogram; 2]>,

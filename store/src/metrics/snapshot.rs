@@ -21,7 +21,7 @@ pub struct SnapshotMetrics {
 }
 
 impl Default for SnapshotMetrics {
-    /// Not exported.
+    /// These metrics are not exported.
     fn default() -> Self {
         Self::new(&Registry::new())
     }

@@ -52,7 +52,7 @@ pub struct StateMetrics {
 }
 
 impl Default for StateMetrics {
-    /// Not exported.
+    /// These metrics are not exported.
     fn default() -> Self {
         Self::new(&Registry::new())
     }

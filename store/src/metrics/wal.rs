@@ -14,7 +14,7 @@ pub struct WalMetrics {
 }
 
 impl Default for WalMetrics {
-    /// Not exported.
+    /// These metrics are not exported.
     fn default() -> Self {
         Self::new(&Registry::new())
     }

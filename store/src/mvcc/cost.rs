@@ -26,12 +26,12 @@ pub struct Budget {
 pub struct Heavy;
 
 impl Budget {
-    /// For one read. Many of them can queue ahead of a heartbeat.
+    /// The budget for one read. Many of them can queue ahead of a heartbeat.
     pub const READ: Self = Self {
         keys: limits::INLINE_READ_KEYS,
         bytes: limits::INLINE_READ_BYTES,
     };
-    /// For one batch of log entries, or one watch response.
+    /// The budget for one batch of log entries, or one watch response.
     pub const BATCH: Self = Self {
         keys: limits::INLINE_BATCH_KEYS,
         bytes: limits::INLINE_BATCH_BYTES,

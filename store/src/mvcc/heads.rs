@@ -13,7 +13,7 @@ const HEAD_BYTES: usize = 8;
 pub(super) struct Heads {
     /// The common prefix of all keys.
     prefix: Box<[u8]>,
-    /// For each key the eight bytes after the prefix, big-endian and padded with zeros.
+    /// The eight bytes of each key after the prefix, big-endian and padded with zeros.
     heads: Vec<u64>,
 }
 

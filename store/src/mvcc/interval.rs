@@ -15,7 +15,7 @@ pub struct Interval {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum End {
-    /// Only `start` itself.
+    /// The interval has only `start` itself.
     Single,
     Before(Bytes),
     Unbounded,

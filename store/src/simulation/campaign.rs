@@ -16,7 +16,7 @@ use crate::member::{Timing, Tuning};
 /// The arguments of `cargo xtask simulate`.
 const ARGUMENTS: &str = "KONTIKI_SIMULATE";
 const FIXED_SEEDS: std::ops::Range<u64> = 0..3;
-/// Not a time, so that the verdict does not depend on the machine's speed.
+/// This is not a time, so that the verdict does not depend on the machine's speed.
 const PLANTED_SEEDS: u64 = 1000;
 
 /// A campaign of this many seeds fails unless it has reached every fault and every one of

@@ -35,7 +35,7 @@ pub(super) struct Process {
     pub(super) disk: SimulatedDisk,
     /// How far its monotonic clock is ahead of the simulation's.
     clock_offset: Cell<Duration>,
-    /// Its errors are expected, because its disk is damaged.
+    /// Whether the process's disk is damaged, so that its errors are expected.
     pub(super) is_damaged: Cell<bool>,
     errors_before: u32,
     is_dead: Cell<bool>,
@@ -345,8 +345,8 @@ pub(crate) fn between(least: Duration, most: Duration) -> Duration {
     least + Duration::from_nanos(below((most - least).as_nanos() as u64 + 1))
 }
 
-/// Between `least` and `most` milliseconds. Each order of magnitude is equally likely, because
-/// races exist at all.
+/// Chooses a duration between `least` and `most` milliseconds. Each order of magnitude is equally
+/// likely, because races exist at all.
 pub(super) fn millis(least: u32, most: u32) -> Duration {
     assert!(least > 0, "a logarithmic scale has no zero");
     let factor = (f64::from(most) / f64::from(least)).powf(executor().random.fraction());

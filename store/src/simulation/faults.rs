@@ -32,7 +32,7 @@ listed! {
         /// A blackout right after a client has learned of a write, or of the end of a lease.
         BlackoutAtAnswer,
         FailedSync,
-        /// Of a rename, a removal, or the sync of a directory.
+        /// A failure of a rename, a removal, or the sync of a directory.
         FailedRename,
         /// Of the next log segment that is purged, however late that is.
         FailedRetirement,
@@ -42,12 +42,12 @@ listed! {
         /// A copy of the disk runs at another address.
         CopiedDisk,
         Isolation,
-        /// Of the leader and one more machine from all others.
+        /// The leader and one more machine are split off from all others.
         SplitOff,
         OneWayPartition,
-        /// Between two machines only.
+        /// The link is broken between two machines only.
         BrokenLink,
-        /// Of the connections to a machine, or of those that it opens.
+        /// A firewall blocks the connections to a machine, or those that it opens.
         Firewall,
         SilentConnections,
         SmallMtu,

@@ -17,7 +17,7 @@ use crate::member::Member;
 pub(super) enum Intent {
     /// Nothing, like `kontiki store`.
     Stay,
-    /// It asks for the member to be moved there, like `kontiki server`.
+    /// The operator asks for the member to be moved there, like `kontiki server`.
     Move,
 }
 

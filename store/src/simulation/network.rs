@@ -22,7 +22,7 @@ use crate::url::Address;
 
 const RETRANSMIT: Duration = Duration::from_millis(50);
 
-/// From one machine to another.
+/// The direction from one machine to another.
 pub(super) type Link = (usize, usize);
 
 #[derive(Clone, Default)]
@@ -38,7 +38,7 @@ struct State {
     delays: BTreeMap<Link, Duration>,
     /// Delays without jitter.
     queues: BTreeMap<Link, Duration>,
-    /// With the time at which each ends.
+    /// The bottlenecks, with the time at which each ends.
     bottlenecks: BTreeMap<Link, (Bottleneck, Duration)>,
     listeners: BTreeMap<usize, mpsc::UnboundedSender<Socket>>,
     pipes: Vec<Weak<Mutex<Pipe>>>,
@@ -48,7 +48,7 @@ struct State {
 pub(super) enum Bottleneck {
     /// A larger write is lost, and holds up all that follows it on its connection.
     Mtu(usize),
-    /// For each connection, as with fair queueing.
+    /// The limit is for each connection, as with fair queueing.
     BytesPerSecond(u32),
 }
 
@@ -56,11 +56,11 @@ pub(super) enum Bottleneck {
 #[derive(Default)]
 struct Pipe {
     link: Link,
-    /// From the machine that has opened the connection.
+    /// The link from the machine that has opened the connection.
     dialed: Link,
-    /// It delivers nothing any more, not even a reset.
+    /// Whether the pipe delivers nothing any more, not even a reset.
     is_silent: bool,
-    /// With the time of arrival. An empty one is the end of the stream.
+    /// The segments, each with the time of arrival. An empty one is the end of the stream.
     segments: VecDeque<(Duration, Bytes)>,
     /// When a bottleneck has let the last segment through.
     busy_until: Duration,
@@ -134,8 +134,8 @@ impl Switch {
         self.pipes(&both_ways, Pipe::wake);
     }
 
-    /// As when a NAT forgets the open connections, or TCP has backed off during a long partition.
-    /// New ones work.
+    /// Silences the open connections, as when a NAT forgets them, or TCP has backed off during a
+    /// long partition. New connections work.
     pub(super) fn silence(&self, links: &[Link]) {
         self.pipes(links, |pipe| pipe.is_silent = true);
     }

@@ -39,7 +39,8 @@ pub(super) struct Plan {
     /// One way, with a jitter of half as much.
     pub(super) latency: Duration,
     pub(super) sync_time: Duration,
-    /// Only some, because a few kinds that repeat reach deeper than all at once (swarm testing).
+    /// A run has only some kinds of faults, because a few kinds that repeat reach deeper than all
+    /// at once (swarm testing).
     pub(super) faults: Vec<Fault>,
     /// Tried first, alone.
     pub(super) lasting: Option<Lasting>,
@@ -122,7 +123,7 @@ impl Plan {
     }
 }
 
-/// As with larger `--heartbeat-interval` and `--election-timeout`.
+/// Slows the timing, as with larger `--heartbeat-interval` and `--election-timeout`.
 fn slowed(factor: u32) -> Timing {
     let Timing {
         heartbeat,

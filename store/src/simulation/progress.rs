@@ -20,7 +20,7 @@ use super::plan::RECOVERY_MAX;
 use super::time::{reach, sleep, timeout};
 use super::timeline::{count, note};
 
-/// From the start of a fault until the majority serves.
+/// The longest time from the start of a fault until the majority serves.
 const FAILOVER_MAX: Duration = Duration::from_secs(2);
 /// The same for a fault that lets heartbeats through.
 const GRAY_FAILOVER_MAX: Duration = Duration::from_secs(3);
@@ -29,17 +29,17 @@ const TRICKLE_BYTES_PER_SECOND: u32 = 4000;
 /// A queue that fills adds this much delay in twice this time.
 const BLOAT_STEP: Duration = Duration::from_millis(50);
 const BLOAT_STEPS: u32 = 10;
-/// Of an entry that needs several packets.
+/// The size of an entry that needs several packets.
 const LARGE_BYTES: usize = 3000;
-/// From the end of a fault until all members serve.
+/// The longest time from the end of a fault until all members serve.
 const HEALING_MAX: Duration = Duration::from_secs(3);
-/// For one write and one read.
+/// The longest time for one write and one read.
 const SERVICE_MAX: Duration = Duration::from_millis(700);
 /// How long the majority must go on serving.
 const OBSERVED: Duration = Duration::from_secs(1);
 const FAR: Duration = Duration::from_millis(250);
 const SETTLING_MAX: Duration = Duration::from_secs(8);
-/// Its number in the history. Its values are far below those of any workload.
+/// The client's number in the history. Its values are far below those of any workload.
 const CLIENT: usize = 99;
 
 listed! {
@@ -51,7 +51,7 @@ listed! {
         /// The connections to one machine are blocked.
         InboundPort,
         OutboundPort,
-        /// Between two machines.
+        /// The fault is between two machines.
         OneLink,
         /// All open connections go silent.
         Silence,

@@ -27,7 +27,7 @@ use crate::limits::CONFIRMATION_STAGGER;
 
 const LEASE: LeaseId = LeaseId(1);
 const ROUND_TRIP: Duration = Duration::from_millis(100);
-/// For the disks, and for the wait between two confirmations.
+/// The allowance for the disks, and for the wait between two confirmations.
 const OVERHEAD: f64 = 0.2;
 
 async fn read(machine: &Machine) -> bool {

@@ -22,7 +22,7 @@ pub(super) fn tell<const MEMBERS: usize>(
     tell_on(calm(0), story)
 }
 
-/// For stories in which renewals must not need a write.
+/// Makes a plan for stories in which renewals must not need a write.
 pub(super) fn without_checkpoints() -> Plan {
     Plan {
         checkpoints_leases: false,

@@ -22,7 +22,7 @@ thread_local! {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Timeline {
     pub(super) lines: Vec<String>,
-    /// By fault, or by the message of a log line.
+    /// The counts, by fault, or by the message of a log line.
     pub(super) counts: BTreeMap<String, u64>,
     pub(super) failure: Option<String>,
 }

@@ -57,7 +57,7 @@ impl Agreed {
         })
     }
 
-    /// As reported by `Status`.
+    /// Returns the downgrade as reported by `Status`.
     pub fn downgrade_info(&self) -> pb::DowngradeInfo {
         pb::DowngradeInfo {
             enabled: self.downgrade.is_some(),

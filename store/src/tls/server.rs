@@ -54,7 +54,7 @@ pub struct Accepted {
 /// An extension of every request received over TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OverTls {
-    /// From the client certificate, if one is required.
+    /// The common name from the client certificate, if one is required.
     pub common_name: Option<String>,
 }
 

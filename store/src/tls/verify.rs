@@ -75,7 +75,7 @@ impl Allowed {
         }
     }
 
-    /// As in etcd, by the serial number alone.
+    /// Judges by the serial number alone, as etcd does.
     fn is_revoked(&self, certificate: &CertificateDer<'_>) -> bool {
         !self.revoked.is_empty()
             && Certificate::parse(certificate)

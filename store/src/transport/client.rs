@@ -82,7 +82,7 @@ impl Clients {
             .collect()
     }
 
-    /// For calls that are not worth connecting for.
+    /// Returns the connection if it is open, for calls that are not worth connecting for.
     pub(crate) fn open_connection(&self, member: MemberId, lane: Lane) -> Option<Ordered> {
         let peers = self.peers.lock();
         peers.get(&(member, lane))?.open_connection().map(Ordered)

@@ -32,7 +32,7 @@ pub struct Dev {
 }
 
 impl Dev {
-    /// Its nodes have the image `busybox`.
+    /// Starts a cluster whose nodes have the image `busybox`.
     pub fn start(servers: usize, agents: usize) -> Self {
         Self::start_by(kontiki(), servers, agents, &[])
     }
@@ -168,7 +168,7 @@ impl Dev {
         name
     }
 
-    /// For all servers, in their order.
+    /// Makes a client for all servers, in their order.
     pub fn etcdctl(&self) -> Etcdctl {
         let urls = self.ready["endpoints"].as_array().unwrap();
         let urls: Vec<_> = urls.iter().filter_map(Value::as_str).collect();

@@ -22,7 +22,7 @@ impl Etcdctl {
         }
     }
 
-    /// With a further flag for every command.
+    /// Returns the client with a further flag for every command.
     pub fn with(&self, flag: impl Into<String>) -> Self {
         let mut etcdctl = self.clone();
         etcdctl.flags.push(flag.into());

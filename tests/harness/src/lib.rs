@@ -39,7 +39,7 @@ pub fn await_eq(mut actual: impl FnMut() -> String, expected: &str) {
     }
 }
 
-/// Like [`wait_for`], but returns `None` after `limit`.
+/// Works like [`wait_for`], but returns `None` after `limit`.
 pub fn poll<T>(limit: Duration, mut answer: impl FnMut() -> Option<T>) -> Option<T> {
     let first = Instant::now();
     loop {

@@ -42,7 +42,7 @@ impl Member {
     }
 }
 
-/// For [`StoreCluster::start_member_by`].
+/// Makes the command for [`StoreCluster::start_member_by`].
 pub fn kontiki_store() -> Command {
     let mut command = kontiki();
     command.arg("store");
@@ -221,7 +221,7 @@ impl StoreCluster {
         (control, kubectl)
     }
 
-    /// For these members.
+    /// Makes a client for these members.
     pub fn etcdctl(&self, members: &[usize]) -> Etcdctl {
         let urls: Vec<_> = members.iter().map(|i| self.client_url(*i)).collect();
         Etcdctl::new(&urls.join(","))

@@ -14,7 +14,7 @@ pub struct Case {
     pub method: String,
     pub path: String,
     pub headers: Vec<(String, String)>,
-    /// As written in the file; see [`Transcript::body`].
+    /// The body as written in the file; see [`Transcript::body`].
     body: Option<String>,
     /// What upstream answered; empty if it was never asked.
     pub answer: String,

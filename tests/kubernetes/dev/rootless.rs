@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use super::*;
 
 const USER: u32 = 65534;
-/// Of the test's network namespace, which stands for the machine.
+/// The address of the test's network namespace, which stands for the machine.
 const OUTSIDE: &str = "192.0.2.10";
 
 /// `kontiki` runs as [`USER`], and sees this line as /etc/subuid and /etc/subgid.

@@ -44,12 +44,12 @@ pub(super) struct Driver {
 struct State {
     version: &'static str,
     calls: Mutex<Vec<String>>,
-    /// Of the device `a`.
+    /// The health of the device `a`.
     is_healthy: watch::Sender<bool>,
 }
 
 impl Driver {
-    /// It never answers for a claim named `stuck`.
+    /// Starts a driver that never answers for a claim named `stuck`.
     pub(super) fn start(registry: &Path, version: &'static str) -> Self {
         let state = Arc::new(State {
             version,

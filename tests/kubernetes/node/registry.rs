@@ -16,7 +16,7 @@ const PRIVATE_REGISTRY: &str = "127.0.0.1:5001";
 const TLS_REGISTRY: &str = "127.0.0.1:5002";
 /// The password is `sesame`.
 const HTPASSWD: &str = "ali:$2y$04$abcdefghijklmnopqrstuuinwY/tkBVrn3xrxQI/TgnMHhkvl85RW";
-/// Its second layer deletes a file of the first.
+/// The image's second layer deletes a file of the first.
 const CONTAINERFILE: &str = r#"FROM scratch
 COPY . /data
 RUN ["/data/busybox", "sh", "-c", "cd /data; ./busybox rm Containerfile; echo > added"]

@@ -9,7 +9,7 @@ use super::{await_logs, await_warning};
 use crate::support::Kubectl;
 use crate::support::dev::Dev;
 
-/// Its disk is a directory. It leaves the pod's mount to the node.
+/// The driver's disk is a directory. It leaves the pod's mount to the node.
 const DRIVER: &str = r#"#!/bin/sh -e
 cd "$(dirname "$(realpath "$0")")"
 case $1 in

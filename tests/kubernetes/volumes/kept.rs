@@ -13,7 +13,7 @@ metadata: {name: NAME}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
 ";
 
-/// It notes each of its starts in the claim of its name.
+/// This pod notes each of its starts in the claim of its name.
 const WRITER: &str = "---
 apiVersion: apps/v1
 kind: Deployment

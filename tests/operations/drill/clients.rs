@@ -87,14 +87,14 @@ pub struct Clients {
 
 /// The longest that each client has seen.
 pub struct Gaps {
-    /// Between two acknowledgements, so at least [`WRITE_PACE`].
+    /// The time between two acknowledgements, so at least [`WRITE_PACE`].
     writes: Vec<Duration>,
-    /// From the first to the last failed call of an outage.
+    /// The time from the first to the last failed call of an outage.
     application: Vec<Duration>,
     promise: Promise,
 }
 
-/// Of one machine.
+/// The client of one machine.
 struct Client {
     address: String,
     kubeconfig: PathBuf,

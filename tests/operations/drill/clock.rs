@@ -31,7 +31,7 @@ pub fn install(machine: &mut Machine) {
     machine.preload = Some(library);
 }
 
-/// Also for the processes that run already.
+/// Sets the clock, also for the processes that run already.
 pub fn set(machine: &Machine, offset_s: i64) {
     // In place, because they have mapped the file.
     let file = File::options()

@@ -89,7 +89,7 @@ pub struct Lab {
 
 #[derive(Default)]
 struct Database {
-    /// As of the last check.
+    /// The starts as of the last check.
     starts: String,
     may_restart: bool,
 }

@@ -59,8 +59,8 @@ pub fn back_up(lab: &mut Lab, at: usize) {
     lab.backups.push(Backup { file, writes });
 }
 
-/// From a backup of any age, on a machine in any state, and perhaps against the warning that the
-/// others still run.
+/// Restores from a backup of any age, on a machine in any state, and perhaps against the warning
+/// that the others still run.
 pub fn restore(lab: &mut Lab, at: usize) {
     if lab.first_current_backup == lab.backups.len() {
         back_up(lab, at);

@@ -11,7 +11,8 @@ use super::status;
 use crate::support::machines::Machine;
 use crate::support::wait_for;
 
-/// On two machines, so the quorum may be lost. It must be back once the first fault has ended.
+/// Injects faults on two machines, so the quorum may be lost. It must be back once the first fault
+/// has ended.
 pub fn two_faults(lab: &mut Lab, at: usize) {
     let mut faults = Fault::ALL;
     faults.shuffle(&mut lab.random);

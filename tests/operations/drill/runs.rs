@@ -13,7 +13,7 @@ use crate::support::{text, wait_for};
 
 const PREFIX: &str = "once-";
 
-/// It starts once the directory `GATE` exists.
+/// This pod starts once the directory `GATE` exists.
 const POD: &str = r#"---
 apiVersion: v1
 kind: Pod

@@ -8,8 +8,8 @@ use super::lab::{DATA_DIR, Lab, NAMES, TIMEOUT, note, others};
 use crate::support::machines::{KUBECONFIG, Machine};
 use crate::support::{text, wait_for};
 
-/// Its claim begins on the node `NODE`. With a StatefulSet, a claim that is missing for a moment is
-/// replaced by an empty one.
+/// The application's claim begins on the node `NODE`. With a StatefulSet, a claim that is missing
+/// for a moment is replaced by an empty one.
 const APPLICATION: &str = "---
 {apiVersion: v1, kind: Namespace, metadata: {name: cargo}}
 ---

@@ -221,7 +221,7 @@ impl Server {
         }
     }
 
-    /// Without the header, which 3.4 omits if there is no alarm.
+    /// Lists the alarms without the header, which 3.4 omits if there is no alarm.
     async fn alarms(&self) -> String {
         match MaintenanceClient::new(self.channel())
             .alarm(pb::AlarmRequest::default())

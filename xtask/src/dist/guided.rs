@@ -71,7 +71,7 @@ fn train(program: &Path, merger: &Path, profile: &Path) -> Result<(), Failure> {
         .args(entries(&raw)?))
 }
 
-/// It must be of rustc's LLVM, since the format of raw profiles changes with that.
+/// The tool must be of rustc's LLVM, since the format of raw profiles changes with LLVM.
 fn profdata() -> Result<PathBuf, Failure> {
     let libraries = output(Command::new("rustc").arg("--print=target-libdir"))?;
     let of_rustup = Path::new(libraries.trim())

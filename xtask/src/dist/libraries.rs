@@ -55,7 +55,7 @@ impl SymbolVersions {
         )
     }
 
-    /// For `Depends` of a Debian package.
+    /// Formats the versions for `Depends` of a Debian package.
     pub fn depends(&self) -> String {
         let last = |family| {
             self.newest(family)

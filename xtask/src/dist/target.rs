@@ -11,7 +11,7 @@ use crate::setup::{self, Needs};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target {
     Host,
-    /// From a machine of another architecture.
+    /// The program is cross-compiled from a machine of another architecture.
     Aarch64,
 }
 
@@ -43,7 +43,7 @@ impl Target {
         }
     }
 
-    /// As `uname -m` prints it.
+    /// Returns the architecture as `uname -m` prints it.
     pub fn architecture(self) -> &'static str {
         match self {
             Self::Host => ARCH,

@@ -2,7 +2,7 @@
 
 use crate::process::Failure;
 
-/// With the weakest first.
+/// The operators, with the weakest first.
 const OPERATORS: [&[&str]; 3] = [&["<<"], &["+", "-"], &["*", "/"]];
 
 /// What may stand before parentheses, and its factor.

@@ -12,7 +12,7 @@ pub struct Target {
     name: String,
     /// `PACKAGE/PROGRAM`, with which the titles of its tests start.
     pub label: String,
-    /// Its `lib.rs`, `main.rs` or the like.
+    /// The target's `lib.rs`, `main.rs` or the like.
     pub root: PathBuf,
 }
 

@@ -13,7 +13,7 @@ use crate::verdict::Verdict;
 const MISSING_TOOL: &str = "missing tool: ";
 
 pub struct Transcript<'a> {
-    /// In the order of the harness, which is that of its listing.
+    /// The names are in the order of the harness, which is that of its listing.
     names: &'a [&'a str],
     text: String,
     started: Vec<Start>,

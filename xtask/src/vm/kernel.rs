@@ -17,7 +17,7 @@ pub struct Kernel {
     /// The release, as in `uname -r`.
     pub version: String,
     pub image: PathBuf,
-    /// By name, with `_` for `-` as in dependencies.
+    /// The modules by name, with `_` for `-` as in dependencies.
     modules: BTreeMap<String, PathBuf>,
     directory: PathBuf,
 }

@@ -27,13 +27,13 @@ pub struct Machine<'a> {
     /// Starts each line of its console, because machines may run side by side.
     pub label: &'a str,
     pub kernel: &'a Path,
-    /// For the kernel's command line.
+    /// The arguments for the kernel's command line.
     pub arguments: &'a str,
     pub initramfs: Option<&'a Path>,
     pub disk: &'a Path,
     /// qemu's name for the disk's controller.
     pub controller: &'a str,
-    /// With KVM. An emulated machine has one.
+    /// The number of CPUs with KVM. An emulated machine has one.
     pub cpus: u32,
     pub minutes_max: u64,
 }

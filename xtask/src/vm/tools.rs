@@ -15,7 +15,7 @@ const UNPACKED: [&str; 5] = [
     "libopeniscsiusr",
     "libisns0",
 ];
-/// From those packages, or else from this machine.
+/// These programs come from those packages, or else from this machine.
 const PROGRAMS: [&str; 8] = [
     "apparmor_parser",
     "blkid",

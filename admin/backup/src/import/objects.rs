@@ -43,7 +43,7 @@ pub(super) struct Converter {
     /// kube-apiserver's `--etcd-prefix`, between slashes.
     prefix: String,
     encryption: Option<Configuration>,
-    /// By their storage prefix.
+    /// The kinds, by their storage prefix.
     kinds: HashMap<&'static str, &'static Kind>,
 }
 

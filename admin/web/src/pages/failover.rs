@@ -14,7 +14,7 @@ use crate::item::Health;
 const GAP_MIN: Duration = Duration::from_millis(150);
 /// Gaps are attributed to a fault for this long, or until the next fault.
 const AFTERMATH: Duration = Duration::from_secs(5);
-/// Of the timeline's width. A narrower segment has no label.
+/// A segment that takes less than this share of the timeline's width has no label.
 const LABEL_PERCENT_MIN: f64 = 5.0;
 
 pub(super) fn page(screen: &Screen<'_>, drill: &Drill) -> Markup {

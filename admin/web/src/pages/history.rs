@@ -105,7 +105,7 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
     }
 }
 
-/// Of one object.
+/// Renders the latest changes of one object.
 pub(super) fn latest(screen: &Screen<'_>, subject: &Subject, count: usize) -> Markup {
     timeline(screen, path(subject, "", count), true)
 }
@@ -247,7 +247,7 @@ pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) 
     )
 }
 
-/// For a deletion that has taken other objects along.
+/// Renders the page for a deletion that has taken other objects along.
 pub(crate) fn recovery_page(subject: &Subject, recovery: &Recovery) -> Page {
     let steps = serde_json::json!(
         recovery

@@ -11,7 +11,7 @@ use crate::item::{list, text};
 
 const TABLE: &str = "application/json;g=meta.k8s.io;v=v1;as=Table";
 const ROWS_PER_PAGE: usize = 50;
-/// Of all pages together, of a search, and of a sorted table.
+/// The most rows of all pages together, of a search, and of a sorted table.
 const ROWS_MAX: usize = 2000;
 
 pub(super) fn page(screen: &Screen<'_>) -> Markup {

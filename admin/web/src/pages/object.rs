@@ -26,7 +26,7 @@ const JSON: &str = "application/json";
 const EVENTS_MAX: usize = 100;
 const CHANGES_MAX: usize = 10;
 const SECRETS_INTERVAL: Duration = Duration::from_secs(10);
-/// Their controllers replace pods when the template changes.
+/// The controllers of these kinds replace pods when the template changes.
 const RESTARTABLE: [&str; 3] = [
     "apps/v1/deployments",
     "apps/v1/statefulsets",
@@ -82,7 +82,7 @@ fn find<'a>(listed: &'a Value, target: &Target) -> Option<&'a Value> {
         .find(|one| typed::metadata(one).name() == target.name)
 }
 
-/// Those of the object's Secrets, which its status and its Events may quote.
+/// Returns the values of the object's Secrets, which its status and its Events may quote.
 fn hidden_values(screen: &Screen<'_>, object: &Value) -> Loaded<Values> {
     // All are asked for, before the first that is still loading ends the search.
     let asked: Vec<Loaded<Value>> = secrets::paths(object)

@@ -21,7 +21,7 @@ pub(super) fn key(cell: &str) -> (Option<i64>, String) {
     )
 }
 
-/// Of an age such as `3d4h`.
+/// Returns the seconds of an age such as `3d4h`.
 fn seconds(cell: &str) -> Option<i64> {
     let mut parts = cell.split_inclusive(char::is_alphabetic).peekable();
     parts.peek()?;

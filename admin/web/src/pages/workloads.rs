@@ -24,9 +24,9 @@ const ORDERS: [(&str, &str); 4] = [
 
 struct Forest<'a> {
     screen: &'a Screen<'a>,
-    /// By the uid of their owner.
+    /// The children, by the uid of their owner.
     children: HashMap<&'a str, Vec<&'a Item>>,
-    /// In lower case.
+    /// The words are in lower case.
     words: Vec<String>,
     children_max: usize,
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use http::uri::Authority;
 
 const NAME: &[u8] = b":authority";
-/// Its index in the static table.
+/// The index of `:authority` in the static table.
 const NAME_INDEX: usize = 1;
 const IS_HUFFMAN: u8 = 0x80;
 

@@ -9,7 +9,7 @@ use super::usage::{CHUNK_COST, FIELD_COST, READ_SIZE, STREAM_COST};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_SIZE: usize = 9;
-/// With the length of the padding, and a priority.
+/// The size of a frame's head with the length of the padding, and a priority.
 const PREFIXED_HEAD_SIZE_MAX: usize = HEAD_SIZE + 1 + 5;
 
 const DATA: u8 = 0;
@@ -37,7 +37,7 @@ pub(super) struct Frames {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// With the bytes that have matched.
+    /// This many bytes of the preface have matched.
     Preface(usize),
     Http1,
     Head,

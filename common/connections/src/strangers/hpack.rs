@@ -11,7 +11,7 @@ const HUFFMAN_COLON: u8 = 0b101_1100;
 #[derive(Debug, Default)]
 pub(super) struct Fields {
     next: Next,
-    /// Of the current field.
+    /// Whether the current field is inserted into the table.
     is_inserted: bool,
     is_pseudo: bool,
     is_huffman: bool,
@@ -30,9 +30,9 @@ enum Next {
         value: usize,
         shift: u32,
     },
-    /// With its length.
+    /// A name of this length begins.
     NameStart(usize),
-    /// With the bytes that are left.
+    /// This many bytes of a text are left.
     Text(Text, usize),
 }
 

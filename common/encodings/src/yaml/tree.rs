@@ -49,7 +49,7 @@ struct Size {
 
 struct Builder<'text> {
     events: Parser<'text, StrInput<'text>>,
-    /// Of the last event.
+    /// The line of the last event.
     line: usize,
     anchors: BTreeMap<usize, (Rc<Node>, Size)>,
     size: Size,

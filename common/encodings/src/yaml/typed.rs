@@ -13,9 +13,9 @@ struct Items<'a>(std::slice::Iter<'a, Rc<Node>>);
 
 struct Entries<'a> {
     rest: std::slice::Iter<'a, Entry>,
-    /// Of the struct that is being read. Without a value they are absent.
+    /// The fields of the struct that is being read. Without a value they are absent.
     fields: &'static [&'static str],
-    /// Of the last key.
+    /// The value of the last key.
     value: Option<&'a Node>,
 }
 

@@ -31,9 +31,9 @@ pub(super) struct Evidence<'a> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// By the operation with this index.
+    /// A put by the operation with this index.
     Put(usize),
-    /// Of these keys, in ascending order.
+    /// A deletion of these keys, in ascending order.
     Delete(Vec<Key>),
 }
 

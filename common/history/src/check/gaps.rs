@@ -8,7 +8,7 @@ use super::real_time::RealTime;
 use super::source::{Source, violation};
 use crate::{Guarantee, History, Request, Revision, Violation};
 
-/// In ascending order.
+/// The revisions are in ascending order.
 pub(super) struct Gaps(Vec<Revision>);
 
 impl Gaps {

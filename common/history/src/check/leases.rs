@@ -189,7 +189,7 @@ impl Leases {
         ))
     }
 
-    /// For each lease whose end may have made a revision, the earliest time of that.
+    /// Returns the earliest time of the end of each lease whose end may have made a revision.
     pub(super) fn removals(&self) -> impl Iterator<Item = Duration> {
         self.0
             .values()

@@ -39,7 +39,7 @@ pub struct BasicAuth {
     pub secret: (String, String),
     /// Whether each key of the Secret is a user. Otherwise, its key `auth` has an htpasswd file.
     pub is_map: bool,
-    /// For `WWW-Authenticate`.
+    /// The value for `WWW-Authenticate`.
     pub challenge: HeaderValue,
 }
 

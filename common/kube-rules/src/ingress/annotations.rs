@@ -236,8 +236,8 @@ fn is_harmless(snippet: &str) -> bool {
     true
 }
 
-/// Of the first word, as nginx reads it: only a quote at its start counts. `None` if that one is
-/// never closed.
+/// Returns the length of the first word, as nginx reads it: only a quote at its start counts.
+/// `None` if that one is never closed.
 fn word_length(text: &str) -> Option<usize> {
     let mut bytes = text.bytes().enumerate().peekable();
     let quote = bytes.next_if(|(_, byte)| b"\"'".contains(byte));

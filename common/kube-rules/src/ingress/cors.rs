@@ -15,7 +15,7 @@ const MAX_AGE_S: u32 = 1_728_000;
 
 #[derive(Debug, Clone)]
 pub struct Cors {
-    /// In lower case. `None` allows all.
+    /// The origins are in lower case. `None` allows all.
     origins: Option<Vec<String>>,
     headers: HeaderMap,
 }

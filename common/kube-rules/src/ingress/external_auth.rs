@@ -20,10 +20,10 @@ const METHODS: &[&str] = &["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPT
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExternalAuth {
     pub service: AuthService,
-    /// With the query.
+    /// The path, with the query.
     pub path: Template,
     pub method: Method,
-    /// From `auth-snippet`. An empty value removes the header.
+    /// The headers from `auth-snippet`. An empty value removes the header.
     pub request_headers: Vec<(HeaderName, Template)>,
     /// Passed from the service's answer to the backend.
     pub response_headers: Vec<HeaderName>,

@@ -43,7 +43,7 @@ pub struct HostOwners {
     shared: BTreeSet<String>,
     /// The namespace of the oldest Ingress that names a host.
     owners: HashMap<String, String>,
-    /// By wildcard, the owners of the hosts that it covers.
+    /// For each wildcard, the owners of the hosts that it covers.
     covered: HashMap<String, BTreeSet<String>>,
 }
 

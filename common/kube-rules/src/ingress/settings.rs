@@ -29,9 +29,9 @@ pub struct Settings {
 
 #[derive(Debug, Clone, Default)]
 pub struct Redirects {
-    /// To HTTPS, if the host has a certificate.
+    /// Whether to redirect to HTTPS, if the host has a certificate.
     pub prefers_https: bool,
-    /// To HTTPS in any case.
+    /// Whether to redirect to HTTPS in any case.
     pub forces_https: bool,
     /// Where `/` leads.
     pub app_root: Option<Template>,

@@ -14,7 +14,7 @@ pub struct Template {
 pub enum Variable {
     Scheme,
     Host,
-    /// With the port, if the client has named one.
+    /// The host, with the port, if the client has named one.
     HttpHost,
     /// The path and the query.
     RequestUri,

@@ -16,7 +16,7 @@ pub(super) const ADDRESS: u8 = primitive(7);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AlternativeNames {
     pub dns_names: Vec<String>,
-    /// As written: an IPv4 address may be mapped into IPv6.
+    /// The addresses are kept as written, so an IPv4 address may be mapped into IPv6.
     pub addresses: Vec<IpAddr>,
     pub emails: Vec<String>,
     pub uris: Vec<String>,

@@ -25,9 +25,9 @@ pub struct Certificate<'a> {
     /// Unix time.
     pub not_before_s: i64,
     pub not_after_s: i64,
-    /// In two's complement, with the most significant byte first.
+    /// The serial number is in two's complement, with the most significant byte first.
     pub serial: &'a [u8],
-    /// From 1 to 3.
+    /// The version is from 1 to 3.
     pub(crate) version: usize,
     pub(crate) signed: Signed<'a>,
     pub(crate) raw_subject: Element<'a>,

@@ -45,7 +45,7 @@ pub(crate) struct Constraints<'a> {
     pub has_unknown_critical_extension: bool,
     pub names: NameConstraints<'a>,
     pub policies: Policies<'a>,
-    /// Its extended key usages. None means all.
+    /// The certificate's extended key usages. An empty list allows all.
     purposes: Vec<&'a [u8]>,
 }
 

@@ -26,7 +26,7 @@ pub(crate) const fn constructed(number: u8) -> u8 {
 pub(crate) struct Element<'a> {
     pub tag: u8,
     pub content: &'a [u8],
-    /// With tag and length.
+    /// The whole element, with tag and length.
     pub der: &'a [u8],
 }
 
@@ -127,7 +127,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// In two's complement, with the most significant byte first.
+    /// Reads an integer in two's complement, with the most significant byte first.
     pub(crate) fn integer(&mut self, tag: u8) -> Option<&'a [u8]> {
         match self.content(tag)? {
             [] | [0x00, 0..0x80, ..] | [0xff, 0x80..=0xff, ..] => None,

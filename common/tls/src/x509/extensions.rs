@@ -14,7 +14,7 @@ pub(super) struct Extension<'a> {
     pub value: &'a [u8],
 }
 
-/// By the content of their object identifiers.
+/// The extensions, by the content of their object identifiers.
 #[derive(Debug, Default)]
 pub(super) struct Extensions<'a>(pub BTreeMap<&'a [u8], Extension<'a>>);
 

@@ -21,7 +21,7 @@ pub enum KeyType {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicKey {
     pub kind: KeyType,
-    /// In the algorithm's own format.
+    /// The key is in the algorithm's own format.
     pub bytes: Vec<u8>,
 }
 

@@ -31,7 +31,7 @@ pub enum Mark {
     /// A node's: the epoch of its name when it was issued. Each deletion of the Node starts a later
     /// epoch.
     Epoch(u64),
-    /// That of a server's `admin.kubeconfig`: the ID of its member.
+    /// A server's `admin.kubeconfig` has the ID of its member.
     Member(u64),
 }
 

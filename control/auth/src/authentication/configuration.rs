@@ -33,7 +33,7 @@ pub struct Configuration {
 #[serde(default, deny_unknown_fields)]
 pub struct Anonymous {
     enabled: bool,
-    /// Without any, all paths.
+    /// Without any conditions, anonymous requests may use all paths.
     conditions: Vec<Condition>,
 }
 

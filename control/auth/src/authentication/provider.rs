@@ -26,7 +26,7 @@ pub struct Provider {
     pub(super) username: Mapping,
     pub(super) groups: Option<Mapping>,
     pub(super) uid: Option<Mapping>,
-    /// By key.
+    /// The programs for a user's extra attributes, by key.
     pub(super) extra: Vec<(String, Program)>,
     pub(super) user_rules: Vec<Check>,
 }
@@ -66,7 +66,7 @@ pub(super) enum Mapping {
     Expression(Program),
 }
 
-/// Only the providers of a configuration file.
+/// Reads only the providers of a configuration file.
 ///
 /// # Errors
 /// What is wrong with it.

@@ -14,7 +14,7 @@ use super::certificate::{Certificate, Mark};
 /// What a record ends the access of.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// By [`Certificate::id`].
+    /// A certificate, named by [`Certificate::id`].
     Certificate(String),
     Node(String),
     Member(u64),
@@ -22,7 +22,7 @@ pub enum Target {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Of a node's name.
+    /// The epoch of a node's name.
     #[serde(default)]
     pub epoch: u64,
     /// The Unix time by which all certificates that it covers have expired.
@@ -51,7 +51,7 @@ impl Target {
 pub struct Revoked {
     certificates: HashMap<String, Record>,
     nodes: HashMap<String, Record>,
-    /// By hexadecimal ID.
+    /// The records of members, by hexadecimal ID.
     members: HashMap<String, Record>,
 }
 

@@ -42,7 +42,7 @@ impl Issuer {
         Self { urls, audiences }
     }
 
-    /// Those of the API server: a token needs one of them there.
+    /// Returns the audiences of the API server, of which a token needs one.
     pub fn audiences(&self) -> &[String] {
         &self.audiences
     }
@@ -148,7 +148,7 @@ pub struct Claims {
     pub bound: Option<BoundObject>,
     /// The `jti`.
     pub id: String,
-    /// Of the bound node, or of the bound pod's; empty if unknown.
+    /// The uid of the bound node, or of the bound pod's node. It is empty if unknown.
     pub node_uid: String,
 }
 

@@ -16,7 +16,8 @@ use super::user::{self, ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
 #[derive(Clone, Debug)]
 pub struct TokenWebhook {
     pub kubeconfig: PathBuf,
-    /// Of `authentication.k8s.io`: `v1` or `v1beta1`. Their TokenReviews have the same fields.
+    /// The version of `authentication.k8s.io`: `v1` or `v1beta1`. Their TokenReviews have the same
+    /// fields.
     pub version: String,
     pub cache_ttl: Duration,
 }

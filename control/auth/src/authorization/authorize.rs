@@ -29,7 +29,7 @@ pub struct ResourceRequest<'a> {
     /// `impersonate`.
     pub verb: &'a str,
     pub group: &'a str,
-    /// For audit events and webhooks. Roles apply to all versions.
+    /// The version is for audit events and webhooks. Roles apply to all versions.
     pub version: &'a str,
     pub resource: &'a str,
     /// Empty for the object itself.

@@ -30,7 +30,7 @@ pub enum Subject {
 /// Grants a role to a subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Binding {
-    /// Of the stored binding; empty for a built-in one.
+    /// The name of the stored binding. It is empty for a built-in binding.
     pub name: String,
     pub subject: Subject,
     pub role: String,
@@ -41,10 +41,11 @@ pub struct Binding {
 /// Roles and their bindings. No question takes longer because of those of other users or
 /// namespaces.
 pub trait Roles: std::fmt::Debug + Send + Sync {
-    /// By [`role_key`].
+    /// Looks up a role by [`role_key`].
     fn role(&self, key: &str) -> Option<Rules>;
 
-    /// Those of the cluster first, then those of the namespace; empty for cluster scope.
+    /// Returns the user's bindings in the cluster, and then those in the namespace. `namespace` is
+    /// empty for cluster scope.
     fn bindings(&self, user: &User, namespace: &str) -> Vec<Arc<Binding>>;
 
     /// The rules of each of these bindings.
@@ -135,7 +136,7 @@ pub(crate) fn roles_in(view: &dyn View) -> Arc<dyn Roles> {
 #[derive(Debug, Default)]
 pub struct Policy {
     roles: HashMap<String, Rules>,
-    /// By namespace, which is empty for the cluster.
+    /// The bindings, by namespace, which is empty for the cluster.
     bindings: HashMap<String, Subjects>,
 }
 

@@ -14,7 +14,7 @@ type Make<T> = Box<dyn Fn(&ClusterPki) -> Result<T, PkiError> + Send + Sync>;
 pub struct CurrentTls<T> {
     pki: Arc<ClusterPki>,
     make: Make<T>,
-    /// With the CAs that they were made for.
+    /// The settings, with the CAs that they were made for.
     made: Mutex<(&'static str, Arc<T>)>,
 }
 

@@ -20,7 +20,7 @@ pub fn kubeconfig(ca_pem: &str, user: &str, identity: &Identity, servers: &[Stri
     kubeconfig_in(None, ca_pem, user, identity, servers)
 }
 
-/// Like [`kubeconfig`], with a default namespace in each context.
+/// Works like [`kubeconfig`], with a default namespace in each context.
 pub fn kubeconfig_in(
     namespace: Option<&str>,
     ca_pem: &str,

@@ -14,7 +14,7 @@ use super::ca::expiry;
 use super::signer::{CertificateOrder, Usage};
 use crate::authentication::certificate::Mark;
 
-/// For clocks that are behind.
+/// A certificate is backdated by this much, for clocks that are behind.
 const BACKDATING: Duration = Duration::from_secs(5 * 60);
 /// Certificates with a shorter lifetime do not end earlier for having been backdated.
 const SHORT_LIFETIME: Duration = Duration::from_secs(8 * 60 * 60);

@@ -32,7 +32,7 @@ pub(super) struct Proposal {
     pub replicas: i32,
     /// The metric, for messages.
     pub name: String,
-    /// Its entry in `status.currentMetrics`.
+    /// The metric's entry in `status.currentMetrics`.
     pub status: Value,
 }
 
@@ -168,7 +168,7 @@ impl Workload<'_> {
         })
     }
 
-    /// For a metric of the whole workload. An average is over its replicas.
+    /// Makes a proposal for a metric of the whole workload. An average is over its replicas.
     fn of_total(
         &self,
         name: String,

@@ -38,7 +38,7 @@ const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy)]
 pub(super) enum Goal<'a> {
-    /// Of what the pods, or one container of each, request.
+    /// A share of what the pods, or one container of each, request.
     Utilization {
         percent: i32,
         resource: &'a str,
@@ -118,7 +118,7 @@ impl<'a> PerPod<'a> {
         Ok(all)
     }
 
-    /// Of the ready pods, in thousandths.
+    /// Returns the average of the ready pods, in thousandths.
     pub(super) fn average(&self) -> i64 {
         i64::try_from(self.ready.used / self.ready.pods)
             .expect("an average is within the range of its values")

@@ -123,7 +123,7 @@ fn check_not_reserved(dns_name: &str) -> Result<(), String> {
 
 type IsKind = fn(&AlternativeName) -> bool;
 
-/// In the order in which they are checked.
+/// The kinds of names, in the order in which they are checked.
 const ALTERNATIVE_NAMES: [(IsKind, &str); 4] = [
     (|name| matches!(name, AlternativeName::Dns(_)), "DNS"),
     (|name| matches!(name, AlternativeName::Email), "Email"),

@@ -75,13 +75,13 @@ pub(crate) struct Heartbeats {
 /// The last sign of life of a node.
 #[derive(Clone, Debug)]
 struct Heartbeat {
-    /// By the agent's clock.
+    /// The time of the Lease, by the agent's clock.
     lease: Option<Timestamp>,
     status: Option<Timestamp>,
     /// When one of them last changed.
     seen_at: Timestamp,
     renewed_at: Timestamp,
-    /// Between the last two renewals.
+    /// The time between the last two renewals.
     interval: Duration,
     lag: Lag,
     standing: Standing,
@@ -93,13 +93,13 @@ struct Heartbeat {
     /// The latest end of a Lease with a slower pace. A later renewal does not take it back: that
     /// one may have been delayed, and the node may be counting on an earlier one.
     excused_until: Timestamp,
-    /// Its Lease is not that of an agent.
+    /// Whether the node's Lease is not that of an agent.
     is_kubelet: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
-    /// Not heard since our start or stall.
+    /// The node has not been heard since our start or stall.
     Unheard,
     /// Heard, but not since we were cut off.
     Heard,

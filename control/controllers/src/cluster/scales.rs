@@ -16,11 +16,11 @@ use crate::limits;
 
 #[derive(Clone, Debug)]
 pub(crate) struct OwnerScale {
-    /// Or why they are unknown, for the budget's condition.
+    /// The number of replicas, or why it is unknown, for the budget's condition.
     pub replicas: Result<i32, String>,
     /// Set after a failure.
     pub retry_at: Option<Timestamp>,
-    /// That of the owner before the read.
+    /// The owner's resource version before the read.
     resource_version: Box<str>,
 }
 

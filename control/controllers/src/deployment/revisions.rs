@@ -33,7 +33,7 @@ const NOT_COPIED: [&str; 6] = [
 /// The ReplicaSets of a Deployment.
 #[derive(Debug, Default)]
 pub(crate) struct Revisions {
-    /// That of the current template.
+    /// The ReplicaSet of the current template.
     pub new: Option<Arc<ReplicaSet>>,
     /// All others, oldest first.
     pub old: Vec<Arc<ReplicaSet>>,

@@ -23,7 +23,7 @@ use crate::pods;
 const DISRUPTION_TARGET: &str = "DisruptionTarget";
 const BY_TAINT: &str = "DeletionByDeviceTaintManager";
 
-/// Its keys are pods.
+/// The keys of this controller are pods.
 #[derive(Debug)]
 pub(crate) struct DeviceEvictions;
 

@@ -21,12 +21,12 @@ use crate::plan::{Attempt, OutcomeEvents, Plan, Step};
 use crate::pods::names::Suffixes;
 use crate::{limits, pods};
 
-/// On a generated claim: its entry of the pod's `spec.resourceClaims`.
+/// This annotation of a generated claim names its entry in the pod's `spec.resourceClaims`.
 const ENTRY_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
 const COMPONENT: &str = "resource_claim";
 const FAILED: &str = "FailedResourceClaimCreation";
 
-/// Its keys are pods.
+/// The keys of this controller are pods.
 #[derive(Debug)]
 pub(crate) struct ClaimGeneration;
 
@@ -111,7 +111,7 @@ fn templated(pod: &Pod) -> impl Iterator<Item = &PodResourceClaim> {
     devices::entries(pod).filter(|entry| entry.resource_claim_template_name.is_some())
 }
 
-/// By entry.
+/// Returns the names of the generated claims, by entry.
 fn generated_names(pod: &Pod) -> BTreeMap<&str, Option<&str>> {
     pod.status
         .iter()

@@ -26,7 +26,7 @@ use crate::{limits, pods};
 
 const KIND: Resource = Resource::RESOURCE_CLAIM;
 
-/// Its keys are claims.
+/// The keys of this controller are claims.
 #[derive(Debug, Default)]
 pub(crate) struct Reservations {
     /// The claims whose last plan was their deallocation. They lose the finalizer, unlike those

@@ -26,10 +26,11 @@ const IN_PROGRESS: &str = "EvictionInProgress";
 const PENDING: &str = "PodsPendingEviction";
 const NOT_STARTED: &str = "NotStarted";
 
-/// Its keys are rules.
+/// The keys of this controller are rules.
 #[derive(Debug, Default)]
 pub(crate) struct TaintRules {
-    /// By the rule's uid. An evicted pod leaves no trace, so `affected` counts it as it goes.
+    /// The progress of evictions, by the rule's uid. An evicted pod leaves no trace, so `affected`
+    /// counts it as it goes.
     progress: Mutex<HashMap<String, Progress>>,
 }
 

@@ -70,7 +70,7 @@ fn changes(cluster: &Cluster) -> Vec<(&'static str, Changed)> {
     all
 }
 
-/// By controller, and by the kind whose change it follows or `reconcile`.
+/// Counts the work by controller, and by the kind whose change it follows or `reconcile`.
 fn work(world: &World) -> BTreeMap<(&'static str, &'static str), usize> {
     let mut work = BTreeMap::new();
     let changes = changes(&world.cluster);

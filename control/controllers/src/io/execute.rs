@@ -63,8 +63,8 @@ pub(crate) struct Executor {
     client: Client,
     events: EventRecorder,
     signer: Option<Signer>,
-    /// By namespace. Many plans together would overflow the API server's queue, get 429, and back
-    /// off.
+    /// The permits for writes, by namespace. Many plans together would overflow the API server's
+    /// queue, get 429, and back off.
     writes: Semaphores<String>,
 }
 
@@ -544,7 +544,8 @@ impl Executor {
     }
 }
 
-/// For the actions of which a plan may have many. Cluster-scoped objects have an empty one.
+/// Returns the namespace of an action of which a plan may have many. A cluster-scoped object has an
+/// empty namespace.
 fn written_namespace(action: &Action) -> Option<&str> {
     match action {
         Action::Create { namespace, .. } => Some(namespace),

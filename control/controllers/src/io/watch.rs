@@ -32,7 +32,7 @@ pub(crate) struct Subscribers {
     pub controllers: mpsc::Sender<Watched>,
     /// Receives events of pods, nodes, namespaces, the owners of pods, storage and devices.
     pub scheduler: mpsc::Sender<Watched>,
-    /// For [`super::measure`].
+    /// This channel is for [`super::measure`].
     pub autoscalers: mpsc::Sender<WatchEvent<HorizontalPodAutoscaler>>,
 }
 

@@ -33,7 +33,7 @@ const BY_TAINT: &str = "DeletionByTaintManager";
 #[derive(Debug)]
 pub(crate) struct Evictions {
     force_remove_after: Option<Duration>,
-    /// By pod. A new leader starts them over, as in Kubernetes.
+    /// The countdowns, by pod. A new leader starts them over, as in Kubernetes.
     countdowns: Mutex<HashMap<Key, Countdown>>,
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Request {
     pub sender: &'static str,
     pub method: String,
     pub kind: &'static Kind,
-    /// Without a name for a list.
+    /// The key of a list has no name.
     pub key: Key,
     pub subresource: String,
     pub body: Value,

@@ -16,7 +16,7 @@ thread_local! {
     static TIMERS: RefCell<Vec<Timestamp>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Before the start of every runtime.
+/// An instant before the start of every runtime.
 static PAST: LazyLock<Instant> = LazyLock::new(|| Instant::now() - Duration::from_secs(1));
 
 pub(super) fn now() -> Timestamp {

@@ -31,7 +31,7 @@ pub(super) enum Fault {
 #[derive(Default)]
 pub(super) struct Faults {
     random: u64,
-    /// By [`Fault`].
+    /// The probabilities, by [`Fault`].
     percent: [u64; 7],
     until: Timestamp,
 }
@@ -62,7 +62,7 @@ impl Faults {
         }
     }
 
-    /// From 4 ms to 2 s.
+    /// Chooses a pause from 4 ms to 2 s.
     pub(super) fn pause(&mut self) -> Duration {
         Duration::from_millis(4 << self.below(10))
     }

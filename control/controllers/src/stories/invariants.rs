@@ -19,11 +19,12 @@ pub(super) struct Invariants {
     /// The user does not wait for the controllers, which may therefore act on an earlier step.
     pub is_hurried: bool,
     pub has_settled: bool,
-    /// By the Job's uid. In a hurry, the highest that it has had.
+    /// The parallelism of each Job, by its uid. In a hurry, this is the highest that the Job has
+    /// had.
     parallelism: BTreeMap<String, i64>,
 }
 
-/// For the requests of leaders.
+/// Checks a request of a leader.
 pub(super) fn check_request(request: &Request) -> Verdict {
     let is_blind = match request.method.as_str() {
         "PATCH" => metadata(&request.body).resource_version().is_empty(),

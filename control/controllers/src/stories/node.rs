@@ -20,7 +20,7 @@ pub(super) fn is_on_node(pod: &Value) -> bool {
     !name(pod).is_empty()
 }
 
-/// Of the pod's node.
+/// Returns the name of the pod's node.
 pub(super) fn name(pod: &Value) -> &str {
     Pod::of(pod).spec().node_name()
 }

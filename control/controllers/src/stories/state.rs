@@ -111,7 +111,7 @@ pub(super) fn line(object: &Value) -> String {
     line
 }
 
-/// Without the ignored fields, and with fields and items in order.
+/// Formats a value without the ignored fields, and with fields and items in order.
 fn comparable(value: &Value) -> String {
     let mut parts: Vec<String> = match value {
         Value::Array(items) => items.iter().map(comparable).collect(),

@@ -116,7 +116,7 @@ impl Write {
             && !self.change.new.as_deref().is_some_and(&holds)
     }
 
-    /// By how much an update raises the number at this JSON pointer.
+    /// Returns by how much an update raises the number at this JSON pointer.
     pub(super) fn increase(&self, field: &str) -> i64 {
         let number = |object: &Value| object.pointer(field).and_then(Value::as_i64).unwrap_or(0);
         match (&self.change.old, &self.change.new) {

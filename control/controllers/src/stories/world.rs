@@ -46,7 +46,7 @@ pub(super) struct World<'a> {
     leaders: BTreeMap<Term, Leader>,
     term: Term,
     inputs: BTreeMap<Timestamp, Vec<Input>>,
-    /// Of the current step.
+    /// The trace of the current step.
     trace: Trace,
     timeline: &'a mut Vec<String>,
 }

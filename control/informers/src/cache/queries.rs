@@ -148,7 +148,7 @@ fn sort_by_name<K: Object>(objects: &mut [&Arc<K>]) {
     objects.sort_by(|a, b| a.name().cmp(b.name()));
 }
 
-/// For each label that a selector requires, the indexes of its possible values.
+/// Returns the indexes of the possible values of each label that a selector requires.
 fn pinned<'a>(
     namespace: &'a str,
     selector: &'a LabelSelector,

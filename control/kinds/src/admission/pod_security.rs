@@ -162,7 +162,7 @@ impl Plugin for PodSecurity {
     }
 }
 
-/// By what a write is exempt, in the words of the audit annotation.
+/// Says by what a write is exempt, in the words of the audit annotation.
 fn exemption(write: &Attributes<'_>, pod: &Value, settings: &Settings) -> Option<&'static str> {
     if settings.exempts_namespace(write.namespace.unwrap_or_default()) {
         Some("namespace")

@@ -68,7 +68,7 @@ pub(crate) fn admitted(
     run(plugin, cluster, resource, None, new).0
 }
 
-/// Like [`admitted`], for an update. Warnings precede the object.
+/// Works like [`admitted`], for an update. Warnings precede the object.
 pub(crate) fn updated(
     plugin: &dyn Plugin,
     cluster: &Cluster,

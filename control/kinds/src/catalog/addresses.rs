@@ -21,7 +21,7 @@ pub(crate) fn address_error(text: &str) -> Option<&'static str> {
     }
 }
 
-/// Like [`address_error`], but the address must also be in its shortest form.
+/// Works like [`address_error`], but the address must also be in its shortest form.
 pub(crate) fn canonical_address_error(text: &str) -> Option<String> {
     if let Some(error) = address_error(text) {
         return Some(error.to_owned());

@@ -19,7 +19,7 @@ pub(crate) fn named<Messages: IntoIterator<Item = String>>(
     }
 }
 
-/// Like [`named`], for a mandatory field.
+/// Works like [`named`], for a mandatory field.
 pub(crate) fn required_name<Messages: IntoIterator<Item = String>>(
     rule: fn(&str) -> Messages,
     value: &str,

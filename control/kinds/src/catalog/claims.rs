@@ -21,7 +21,7 @@ pub enum Claim {
     ExternalPort(i64),
     PodRange(Network),
     NodeAddress(IpAddr),
-    /// As an Ingress writes it, which may be a wildcard.
+    /// A host as an Ingress writes it, which may be a wildcard.
     Host(Box<str>),
     /// The wildcard that covers one of an Ingress's hosts.
     Below(Box<str>),
@@ -34,9 +34,9 @@ pub enum Claim {
 pub struct Claims {
     sorted: BTreeSet<(Claim, Arc<str>)>,
     by_holder: HashMap<Arc<str>, Box<[Claim]>>,
-    /// By pod network, where the search for a free range resumes: all ranges before it are taken,
-    /// and no claim that sorts before it reaches into it. Each search moves it on, and a change
-    /// that breaks this removes it.
+    /// Where the search for a free range resumes in each pod network. All ranges before that point
+    /// are taken, and no claim that sorts before it reaches into it. Each search moves it on, and a
+    /// change that breaks this removes it.
     pub(super) resume_at: Mutex<HashMap<Network, Network>>,
 }
 
@@ -102,7 +102,7 @@ impl Claims {
         }
     }
 
-    /// In ascending order; all of them for `None`.
+    /// Returns the ranges in ascending order, and all of them if `from` is `None`.
     pub(super) fn pod_ranges(&self, from: Option<Network>) -> impl Iterator<Item = Network> {
         self.starting_at(Claim::PodRange(from.unwrap_or(Network::ipv4([0; 4], 0))))
             .map_while(|(claim, _)| match claim {
@@ -120,7 +120,7 @@ impl Claims {
 #[derive(Clone, Copy, Debug)]
 pub struct Taken<'a> {
     pub stored: &'a Claims,
-    /// Of writes that are decided, but may not be stored yet.
+    /// The claims of writes that are decided, but may not be stored yet.
     pub pending: &'a Claims,
     /// The holder that is being updated. It does not compete with itself.
     pub own: Option<&'a str>,

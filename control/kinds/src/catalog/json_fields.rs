@@ -67,7 +67,7 @@ pub fn same(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// Like [`Value::pointer_mut`], and much cheaper if there is no such value.
+/// Works like [`Value::pointer_mut`], and much cheaper if there is no such value.
 pub(crate) fn at_mut<'a>(value: &'a mut Value, pointer: &str) -> Option<&'a mut Value> {
     json::pointer(value, pointer)?;
     value.pointer_mut(pointer)

@@ -12,7 +12,7 @@ use super::{Kind, builtin};
 
 pub const GROUP: &str = "metrics.k8s.io";
 
-/// In the format of `kinds.txt`.
+/// The kinds, in the format of `kinds.txt`.
 const TEXT: &str = "\
 metrics.k8s.io/v1beta1 nodes NodeMetrics cluster singular= verbs=get,list
 metrics.k8s.io/v1beta1 pods PodMetrics namespaced singular= verbs=get,list

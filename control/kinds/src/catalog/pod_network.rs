@@ -37,8 +37,8 @@ impl FromStr for PodNetwork {
 }
 
 impl PodNetwork {
-    /// For each family, the first range that overlaps with none of the `taken` ones. `None` if all
-    /// are taken.
+    /// Returns for each family the first range that overlaps with none of the `taken` ones, or
+    /// `None` if all are taken.
     pub fn free_around(&self, taken: Taken<'_>) -> Option<Vec<String>> {
         let free = |network| {
             let resumed = taken.stored.resume_at.lock().get(&network).copied();
@@ -50,7 +50,7 @@ impl PodNetwork {
         self.0.iter().map(free).collect()
     }
 
-    /// Like [`Self::free_around`], without an index.
+    /// Works like [`Self::free_around`], without an index.
     pub fn free_ranges(&self, taken: &[&str]) -> Option<Vec<String>> {
         let mut stored = Claims::default();
         stored.set(

@@ -34,7 +34,7 @@ const SPECIAL: [&str; 7] = [
 pub struct ClusterIps {
     /// See [`open`].
     pub open: Vec<Network>,
-    /// By IPAddresses that others than the API server have created.
+    /// The addresses that are reserved by IPAddresses which the API server has not created.
     pub reserved: Arc<BTreeSet<IpAddr>>,
     /// The claims of the Service before this write.
     pub held: Vec<Claim>,

@@ -257,8 +257,8 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         Ok(())
     }
 
-    /// Like [`Strategy::allocate_around`], without an index. `existing` are all stored objects of
-    /// the kind, possibly including this one, recognised by uid.
+    /// Works like [`Strategy::allocate_around`], without an index. `existing` are all stored
+    /// objects of the kind, possibly including this one, recognised by uid.
     fn allocate(
         &self,
         object: &mut Value,
@@ -346,7 +346,7 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
     }
 }
 
-/// For kinds whose status updates must not even change labels: restores everything but `status`.
+/// Restores everything but `status`, for kinds whose status updates must not even change labels.
 pub(super) fn keep_all_but_status(new: &mut Value, old: &Value) {
     let status = remove(new, "status");
     let managed_fields = new

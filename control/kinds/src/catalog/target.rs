@@ -5,11 +5,11 @@
 pub enum Target {
     Main,
     Status,
-    /// Of CertificateSigningRequests.
+    /// A subresource of CertificateSigningRequests.
     Approval,
-    /// Of Pods.
+    /// A subresource of Pods.
     EphemeralContainers,
-    /// Of Pods.
+    /// A subresource of Pods.
     Resize,
     /// A subresource that has computed the whole object (finalize, binding, scale).
     Exact,

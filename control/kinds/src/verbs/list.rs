@@ -15,7 +15,7 @@ pub enum At {
     Latest,
     /// Any, even if stale.
     Any,
-    /// At least this one.
+    /// The revision must be at least this one.
     NotOlderThan(i64),
     Exact(i64),
 }

@@ -185,7 +185,8 @@ fn count<'a>(
 #[derive(Debug)]
 pub(crate) struct Spread<'a> {
     view: &'a ClusterView,
-    /// With the least number of pods in any domain, and whether the new pod is counted itself.
+    /// The required constraints, each with the least number of pods in any domain, and whether the
+    /// new pod is counted itself.
     required: Vec<(Counted<'a>, i64, bool)>,
 }
 

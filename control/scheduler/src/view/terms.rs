@@ -235,7 +235,7 @@ impl Registered for Rule {
 pub(crate) struct AffinityTerms {
     pub affinity: Vec<Term>,
     pub anti_affinity: Vec<Term>,
-    /// With weights, which are negative for anti-affinity.
+    /// The terms come with weights, which are negative for anti-affinity.
     pub preferred: Vec<(Term, i64)>,
 }
 

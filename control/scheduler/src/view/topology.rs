@@ -7,7 +7,7 @@ use super::NodeId;
 /// The domain of each node, for one label.
 #[derive(Clone, Debug, Default)]
 pub struct Topology {
-    /// By node; `None` for nodes without the label.
+    /// The domain of each node, or `None` for a node without the label.
     of_nodes: Vec<Option<usize>>,
     numbers: BTreeMap<String, usize>,
     /// Label value and number of nodes, by domain.

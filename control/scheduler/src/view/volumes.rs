@@ -47,7 +47,7 @@ pub struct Storage {
     pub capacities: ObjectCache<CSIStorageCapacity>,
     /// By claim and pod uid, the nodes of pods whose [`Self::binding`] is being written.
     assumed: BTreeMap<(Key, String), String>,
-    /// By name, the volumes that those writes reserve: for which claim, and for which pod's uid.
+    /// The volumes that those writes reserve, by name. Each has its claim and the uid of its pod.
     assumed_volumes: BTreeMap<String, (Key, String)>,
 }
 

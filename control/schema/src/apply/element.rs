@@ -75,7 +75,7 @@ impl<'a> Element<'a> {
     }
 }
 
-/// As in error messages: `.spec`, `[name="a"]`, `[="x"]`, `[0]`.
+/// Formats the element as in error messages: `.spec`, `[name="a"]`, `[="x"]`, `[0]`.
 impl fmt::Display for Element<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -14,7 +14,7 @@ const ANCIENT: &str = "ancient-changes";
 #[derive(Clone, Debug)]
 pub(super) struct Entry<'a> {
     pub(super) manager: &'a str,
-    /// By server-side apply. Other writes are updates.
+    /// Whether the entry comes from a server-side apply. Other writes are updates.
     pub(super) is_apply: bool,
     pub(super) api_version: &'a str,
     pub(super) subresource: &'a str,

@@ -20,7 +20,7 @@ pub(super) struct FieldSet<'a> {
 }
 
 impl<'a> FieldSet<'a> {
-    /// Only the field at this place.
+    /// Makes a set with only the field at this place.
     pub(super) fn member() -> Self {
         Self {
             is_member: true,

@@ -127,7 +127,7 @@ fn mismatch(shape: Shape<'_>, value: &Value) -> Option<String> {
     }
 }
 
-/// As Go's `%v`.
+/// Formats a value as Go's `%v` does.
 fn plain(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".to_owned(),

@@ -14,7 +14,7 @@ use crate::types::{Shape, TypeRef};
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path}: element {index}: {reason}")]
 pub(super) struct NoIdentity {
-    /// Of the list, from where the walk began.
+    /// The path of the list, from where the walk began.
     path: String,
     index: usize,
     reason: String,

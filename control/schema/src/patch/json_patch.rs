@@ -11,7 +11,7 @@ use crate::{limits, nesting};
 /// Why a JSON patch has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum JsonPatchError {
-    /// It is malformed, or exceeds a limit.
+    /// The patch is malformed, or exceeds a limit.
     #[error("{}", .0.message)]
     Refused(#[from] ApiError),
     #[error("testing value {0} failed: test failed")]

@@ -7,7 +7,7 @@ use serde_json::Value;
 /// What identifies an item of a list.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Identity {
-    /// Its whole value.
+    /// The item's whole value identifies it.
     Value,
     /// This field.
     Field(&'static str),

@@ -88,8 +88,8 @@ pub(super) fn raw(bytes: &[u8]) -> Result<Option<Value>, DecodeError> {
         .map_err(|_| DecodeError::Malformed("embedded JSON"))
 }
 
-/// Like [`raw`]. Garbled managers do not fail a write, so malformed JSON becomes a value that is
-/// no field set, for which the tracking of managers ignores the whole list.
+/// Works like [`raw`]. Garbled managers do not fail a write, so malformed JSON becomes a value that
+/// is no field set, for which the tracking of managers ignores the whole list.
 pub(super) fn fields(bytes: &[u8]) -> Result<Option<Value>, DecodeError> {
     match raw(bytes) {
         Err(DecodeError::Malformed(_)) => Ok(Some("malformed".into())),

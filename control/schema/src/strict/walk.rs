@@ -14,7 +14,7 @@ use crate::table::{Element, Field, Message, Shape, Simpler, Table};
 /// State of a decoding pass.
 #[derive(Debug, Default)]
 pub(super) struct Walk {
-    /// Without duplicates, at most [`limits::STRICT_ERRORS_MAX`].
+    /// The errors have no duplicates, and are at most [`limits::STRICT_ERRORS_MAX`].
     pub(super) strict_errors: Vec<StrictError>,
     /// Number of values and typed objects so far, aliases included.
     values: usize,
@@ -62,8 +62,8 @@ pub(super) struct Node<'w> {
 }
 
 impl Walk {
-    /// For a JSON body. YAML becomes JSON before Go decodes it, and loses its duplicates on the
-    /// way.
+    /// Starts a walk for a JSON body. YAML becomes JSON before Go decodes it, and loses its
+    /// duplicates on the way.
     pub(super) fn of_json() -> Self {
         Self {
             merges_duplicates: true,
@@ -133,7 +133,8 @@ impl Walk {
         }
     }
 
-    /// Like Go, names the innermost struct and the path without indices.
+    /// Reports a value of another type. Like Go, it names the innermost struct and the path without
+    /// indices.
     fn wrong_type(&mut self, got: &str, expected: &str) {
         // Like Go, reports only the first such error.
         if self.type_error.is_some() {

@@ -9,7 +9,7 @@ pub(super) fn invalid(field: impl Into<String>, value: &Value, detail: &str) -> 
     with_value("FieldValueInvalid", "Invalid value", field, value, detail)
 }
 
-/// For values that would only be long.
+/// Makes an error for values that would only be long.
 pub(super) fn invalid_without_value(field: impl Into<String>, detail: &str) -> FieldError {
     FieldError {
         reason: "FieldValueInvalid",
@@ -18,7 +18,7 @@ pub(super) fn invalid_without_value(field: impl Into<String>, detail: &str) -> F
     }
 }
 
-/// Its reason tells clients that the value has another type.
+/// Makes an error whose reason tells clients that the value has another type.
 pub(super) fn type_invalid(field: impl Into<String>, value: &Value, detail: &str) -> FieldError {
     with_value(
         "FieldValueTypeInvalid",

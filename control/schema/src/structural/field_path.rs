@@ -59,7 +59,7 @@ fn step<'s>(schema: &'s Schema, name: &str, found: &mut String) -> Result<&'s Sc
     Ok(schema)
 }
 
-/// After `[`: `'name']`.
+/// Reads the `'name']` that follows a `[`.
 fn quoted_name(text: &str) -> Result<(String, &str), String> {
     let unexpected = || {
         let end = text.find(['.', '[', ']']).unwrap_or(text.len());

@@ -176,7 +176,7 @@ fn is_hostname(text: &str) -> bool {
     }
 }
 
-/// Like Go's older parser, accepts leading zeros.
+/// Parses an address. Like Go's older parser, it accepts leading zeros.
 pub(crate) fn parse_ipv4(text: &str) -> Option<Ipv4Addr> {
     let mut octets = [0; 4];
     let mut parts = text.split('.');

@@ -264,7 +264,7 @@ impl Comparison {
     }
 }
 
-/// After `.`: a name, in which `\` escapes a character, or `*`.
+/// Reads what follows a `.`: a name, in which `\` escapes a character, or `*`.
 fn field(text: &str) -> (Option<Step>, &str) {
     let mut name = String::new();
     let mut chars = text.char_indices();
@@ -284,7 +284,7 @@ fn field(text: &str) -> (Option<Step>, &str) {
     (Some(step), &text[end..])
 }
 
-/// Between `[` and `]`.
+/// Reads the text between `[` and `]`.
 fn brackets(text: &str) -> Option<Vec<Step>> {
     if text.contains(',') {
         let paths = text
@@ -329,7 +329,7 @@ fn brackets(text: &str) -> Option<Vec<Step>> {
         .then_some(vec![Step::Slice { from, to, by }])
 }
 
-/// After `[?(`.
+/// Reads what follows a `[?(`.
 fn filter(text: &str) -> Option<(Option<Step>, &str)> {
     // A `)` inside quotes does not end the filter.
     let mut quote = None;

@@ -114,7 +114,7 @@ enum Operand {
     Float(f64),
 }
 
-/// Like upstream, truncates the limit of an integer to an integer.
+/// Prepares a comparison. Like upstream, it truncates the limit of an integer to an integer.
 fn comparable(number: Operand, limit: f64, is_in_range: bool) -> (Operand, Operand) {
     match number {
         Operand::Integer(_) if is_in_range => (number, Operand::Integer(limit as i64)),

@@ -159,7 +159,7 @@ impl Translation<'_> {
         Ok(())
     }
 
-    /// After `(`. Go has no look-around, and fewer flags.
+    /// Translates what follows a `(`. Go has no look-around, and fewer flags.
     fn group(&mut self) -> Result<(), PatternError> {
         self.depth += 1;
         self.last = Last::Nothing;
@@ -200,7 +200,7 @@ impl Translation<'_> {
         Ok(())
     }
 
-    /// After `\`, outside of a class.
+    /// Translates what follows a `\` outside of a class.
     fn escape(&mut self) -> Result<(), PatternError> {
         let rest = self.rest.as_str();
         match rest.chars().next() {
@@ -306,7 +306,7 @@ impl Translation<'_> {
         })
     }
 
-    /// After `[`.
+    /// Translates what follows a `[`.
     fn class(&mut self) -> Result<(), PatternError> {
         let start = self.rest.as_str();
         let unclosed = || syntax("missing closing ]", format!("[{start}"));

@@ -30,7 +30,7 @@ pub(super) struct CompiledRule {
     program: Result<Program, String>,
     message: Option<Result<Program, String>>,
     pub(super) reads_old_self: bool,
-    /// Of one evaluation, at worst. What does not compile costs nothing.
+    /// The cost of one evaluation, at worst. What does not compile costs nothing.
     pub(super) cost: u64,
     pub(super) message_cost: u64,
     /// Where failures are reported, below the value.
@@ -178,7 +178,7 @@ impl CompiledRule {
         }
     }
 
-    /// For error messages.
+    /// Returns the rule's text for error messages.
     fn shown(&self) -> &str {
         let message = self.rule.message.trim();
         if message.is_empty() {

@@ -27,7 +27,7 @@ pub struct Schema {
     list_map_keys: Box<[Box<str>]>,
     pub rules: Box<[Rule]>,
     pub limits: Option<Box<Limits>>,
-    /// For estimating the cost of rules.
+    /// The sizes are for estimating the cost of rules.
     pub(crate) sizes: Sizes,
 }
 
@@ -35,7 +35,7 @@ type Properties = Box<[(Box<str>, Schema)]>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Type {
-    /// Not specified. Only with `x-kubernetes-int-or-string` or
+    /// The type is not specified. That is allowed only with `x-kubernetes-int-or-string` or
     /// `x-kubernetes-preserve-unknown-fields`.
     #[default]
     Any,
@@ -228,7 +228,7 @@ impl Type {
         }
     }
 
-    /// As in a schema; empty if not specified.
+    /// Returns the name as a schema writes it, which is empty if the type is not specified.
     pub fn name(self) -> &'static str {
         match self {
             Self::Any => "",

@@ -87,8 +87,8 @@ impl Validation<'_> {
         errors::invalid(self.field(&path), value, &format!("{path} in body {why}"))
     }
 
-    /// For a `multipleOf` that is not positive, which includes a fraction that is truncated for an
-    /// integer.
+    /// Makes the error for a `multipleOf` that is not positive, which includes a fraction that is
+    /// truncated for an integer.
     pub(super) fn bad_factor(&self, path: &Path<'_>, factor: &str) -> FieldError {
         let why =
             format!("{factor}: factor MultipleOf declared for {path} must be positive: {factor}");
@@ -181,7 +181,8 @@ impl Validation<'_> {
         outcome
     }
 
-    /// Like upstream, accepts any string and list for a type with a string format.
+    /// Checks a value's type. Like upstream, it accepts any string and list for a type with a
+    /// string format.
     fn type_error(
         &self,
         value: &Value,

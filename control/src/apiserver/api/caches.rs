@@ -24,7 +24,8 @@ pub(crate) struct Caches {
     catalog: RwLock<Arc<Catalog>>,
     /// The definitions behind the custom kinds of the catalog.
     pub(super) known_definitions: Mutex<KnownDefinitions>,
-    /// By storage prefix, one for each API version: a resource is cached as it is served.
+    /// The caches, by storage prefix, one for each API version: a resource is cached as it is
+    /// served.
     open: RwLock<HashMap<String, Vec<OpenCache>>>,
     hides_metrics: AtomicBool,
     /// Feed the watch caches.
@@ -162,7 +163,7 @@ impl Caches {
         (1..=revision).contains(&started) && defined.is_none_or(|defined| defined <= revision)
     }
 
-    /// Those that have been started.
+    /// Returns the caches that have been started.
     pub(super) fn all(&self) -> Vec<Arc<WatchCache>> {
         self.open
             .read()

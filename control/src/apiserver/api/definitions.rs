@@ -107,7 +107,8 @@ impl Caches {
         read(&self.known_definitions.lock())
     }
 
-    /// Under the lock of the known definitions, so that no older catalog replaces a newer one.
+    /// This is called under the lock of the known definitions, so that no older catalog replaces a
+    /// newer one.
     fn serve(&self, known: &KnownDefinitions, has_changed: bool) {
         if has_changed {
             self.set_catalog(Catalog::new(known.kinds()));

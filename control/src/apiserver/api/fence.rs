@@ -68,7 +68,7 @@ pub(super) struct Round {
 #[derive(Debug, Default)]
 pub(super) struct Reserved {
     pub claims: Claims,
-    /// Of each write, with its namespace.
+    /// The usage of each write, with its namespace.
     usage: Vec<(String, Usage)>,
 }
 

@@ -25,7 +25,7 @@ pub(super) struct Phase {
 pub(super) struct Hook {
     /// A webhook, or a policy.
     pub own: Arc<Prepared>,
-    /// Of the policy.
+    /// The binding of the policy.
     pub binding: Option<Arc<Prepared>>,
     /// The API version that it asks for; `None` for that of the write.
     pub kind: Option<Arc<Kind>>,
@@ -35,7 +35,7 @@ pub(super) struct Hook {
     pub index: usize,
 }
 
-/// By the name of the policy, which only bindings have, and then by their own.
+/// The hooks, by the name of the policy, which only bindings have, and then by their own.
 #[derive(Default)]
 struct Configured(BTreeMap<String, BTreeMap<Arc<str>, Vec<Arc<Prepared>>>>);
 

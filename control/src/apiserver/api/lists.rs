@@ -20,7 +20,7 @@ pub(crate) struct List {
     pub continue_token: Option<String>,
     /// Number of objects after this page; unknown with selectors.
     pub remaining: Option<usize>,
-    /// Only for a large list from the cache.
+    /// Only a large list from the cache has a hold.
     pub hold: Option<Hold>,
 }
 

@@ -55,7 +55,7 @@ impl Journal {
         Ok(listed)
     }
 
-    /// Those that have been trimmed meanwhile are missing.
+    /// Reads the listed records. A record that has been trimmed meanwhile is left out.
     pub(crate) async fn read_records(&self, listed: &[Listed]) -> Result<Vec<Change>, ApiError> {
         let reads: Vec<_> = listed
             .iter()

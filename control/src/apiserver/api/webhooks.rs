@@ -61,7 +61,7 @@ pub(super) struct Invocation<'a> {
 /// Why a webhook has not admitted a write.
 enum Refusal {
     Denied(ApiError),
-    /// Its `failurePolicy` decides.
+    /// The call has failed, and the webhook's `failurePolicy` decides.
     Failed(String),
 }
 

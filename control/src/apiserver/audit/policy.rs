@@ -33,7 +33,7 @@ pub enum Level {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Stage {
     RequestReceived,
-    /// Only for long-running requests, such as watches.
+    /// Only long-running requests, such as watches, have this stage.
     ResponseStarted,
     ResponseComplete,
     Panic,

@@ -21,7 +21,7 @@ const LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-priorityl
 
 /// The schemas and levels that are in force.
 pub(crate) struct Configuration {
-    /// In the order of matching, without the dangling ones.
+    /// The schemas are in the order of matching, without the dangling ones.
     pub(super) schemas: Vec<Arc<Schema>>,
     /// All but the exempt one.
     pub(super) levels: BTreeMap<Arc<str>, Arc<Level>>,
@@ -35,7 +35,7 @@ pub(crate) struct Schema {
     precedence: i64,
     distinguisher: Option<Distinguisher>,
     rules: Vec<Rule>,
-    /// Its own and its level's. `None` until both are stored.
+    /// The uids of the schema and of its level, once both are stored.
     uids: Option<(HeaderValue, HeaderValue)>,
     pub counts: Arc<Mutex<Counts>>,
 }

@@ -16,10 +16,10 @@ const WAIT_BOUNDS_S: [f64; 13] = [
 /// Why a request got no seat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rejection {
-    /// Its level has no queues.
+    /// The request's level has no queues.
     ConcurrencyLimit,
     QueueFull,
-    /// It has waited too long, for us or for its client.
+    /// The request has waited too long, for us or for its client.
     TimeOut,
 }
 

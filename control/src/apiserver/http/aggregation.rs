@@ -33,7 +33,7 @@ use super::route::{ResourcePath, Route};
 use super::{Call, HandlerResult};
 use crate::apiserver::api::Api;
 
-/// By name: `<version>.<group>`.
+/// The APIServices by their name, which is `<version>.<group>`.
 pub(crate) type ApiServices = BTreeMap<String, Arc<ApiService>>;
 
 /// An APIService, and what this server knows of its server.

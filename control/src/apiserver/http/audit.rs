@@ -52,7 +52,7 @@ struct State {
 /// The start of a body.
 #[derive(Default)]
 struct Captured {
-    /// Only the content type.
+    /// The headers have only the content type.
     headers: HeaderMap,
     bytes: Vec<u8>,
     is_truncated: bool,

@@ -16,7 +16,7 @@ pub(crate) struct Backends {
     pub api: Api,
     /// The server's identity towards node agents.
     pub agent_tls: CurrentTls<rustls::ClientConfig>,
-    /// Its identity towards aggregated servers.
+    /// The server's identity towards aggregated servers.
     pub proxy_tls: CurrentTls<rustls::ClientConfig>,
     pub verifies_kubelets: bool,
     pub pool: pool::Pool,

@@ -43,7 +43,7 @@ pub(super) struct Documents {
     pub aggregator: Arc<Aggregator>,
     pub monitoring: Arc<Monitoring>,
     pub signing_key: Arc<SigningKey>,
-    /// Of the current catalog.
+    /// The documents of the current catalog.
     pub openapi: Mutex<Option<(Arc<Catalog>, Arc<OpenApi>)>>,
 }
 

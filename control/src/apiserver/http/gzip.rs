@@ -29,8 +29,8 @@ pub(super) fn is_accepted(headers: &HeaderMap) -> bool {
         .any(|encoding| encoding.trim() == "gzip")
 }
 
-/// Only compresses streamed lists, and bodies that are already in memory. Other streams have no
-/// size, and proxied responses bring their own length.
+/// Compresses a streamed list, or a body that is already in memory. Other streams have no size, and
+/// proxied responses bring their own length.
 pub(super) async fn compress(response: Response<Body>) -> Response<Body> {
     // A list that has been converted to YAML or protobuf is in memory, and has a size.
     let size = response.body().size_hint().exact();

@@ -93,7 +93,7 @@ async fn end_if_overdue(encoder: Arc<Mutex<Option<Encoder>>>, hold: Hold, timeou
 struct Encoder {
     kind: Arc<Kind>,
     format: Format,
-    /// For the ages in a Table.
+    /// The time is for the ages in a Table.
     now: String,
     /// An item that starts like this loses its type without being parsed.
     typed_start: String,

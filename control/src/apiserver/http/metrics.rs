@@ -30,8 +30,8 @@ const SLI_BUCKETS_SKIPPED: usize = 2;
 #[derive(Default)]
 pub(crate) struct RequestMetrics {
     hasher: RandomState,
-    /// By a keyed hash of 64 bits. Two labels with the same one would share a series, which is too
-    /// rare to matter.
+    /// The series, by a keyed hash of 64 bits. Two labels with the same one would share a series,
+    /// which is too rare to matter.
     series: RwLock<HashMap<u64, Arc<Series>>>,
     read_only: AtomicI64,
     mutating: AtomicI64,
@@ -50,7 +50,7 @@ struct Series {
 #[derive(Default)]
 struct Counts {
     codes: BTreeMap<u16, u64>,
-    /// Not cumulative. The last one is for longer requests.
+    /// The counts are not cumulative. The last one is for longer requests.
     buckets: [u64; BUCKETS_S.len() + 1],
     sum_s: f64,
 }

@@ -18,7 +18,7 @@ pub(crate) enum Format {
     Json,
     /// API version (`v1` or `v1beta1`), and how much of the object each row contains.
     Table(&'static str, Include),
-    /// Only the metadata, in this API version.
+    /// The client wants only the metadata, in this API version.
     Partial(&'static str),
 }
 
@@ -56,7 +56,7 @@ pub(super) fn error_encoding(headers: &HeaderMap) -> Encoding {
         .map_or(Encoding::Json, |(_, encoding)| encoding)
 }
 
-/// For custom resources, of which only the metadata exist in protobuf.
+/// Refuses protobuf for custom resources, of which only the metadata exist in protobuf.
 ///
 /// # Errors
 /// 406 if the client needs more than that.
@@ -67,7 +67,7 @@ pub(super) fn refuse_protobuf(headers: &HeaderMap) -> Result<(), ApiError> {
     }
 }
 
-/// For watches.
+/// Refuses YAML for watches.
 ///
 /// # Errors
 /// 406 for YAML, which has no framing for events.
@@ -133,7 +133,7 @@ fn parse_clause(clause: &str) -> Option<(Format, Encoding)> {
     Some((format, encoding))
 }
 
-/// For resources without columns.
+/// Refuses a Table for resources without columns.
 ///
 /// # Errors
 /// 406 if the client accepts nothing but a Table.

@@ -11,7 +11,8 @@ use crate::apiserver::api::{ObjectKey, WriteOptions, core_kind};
 use crate::{clock, limits};
 
 impl HttpServer {
-    /// Only for authorized requests, or strangers could write Events.
+    /// Writes an Event about a panic. Call it only for authorized requests, or strangers could
+    /// write Events.
     pub(super) async fn report_panic(&self, path: &ResourcePath) {
         let api = &self.inner.api;
         let Some(kind) = api
@@ -50,7 +51,8 @@ impl HttpServer {
     }
 }
 
-/// Its name follows from the object, so a client that retries adds no further ones.
+/// Makes an Event whose name follows from the object, so that a client that retries adds no further
+/// Events.
 fn event(kind: &Kind, path: &ResourcePath, uid: &Value, now: &str) -> Value {
     let digest = Sha256::digest(format!(
         "{}/{}/{:?}/{uid}",

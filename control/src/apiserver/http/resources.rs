@@ -28,7 +28,7 @@ pub(crate) struct Resources {
     pub gate: Arc<Gate>,
     pub backends: Arc<Backends>,
     pub monitoring: Arc<Monitoring>,
-    /// For the tokens of ServiceAccounts.
+    /// This key is for the tokens of ServiceAccounts.
     pub signing_key: Arc<SigningKey>,
     /// Ends open watches.
     pub shutdown: CancellationToken,

@@ -16,7 +16,7 @@ use serde_json::Value;
 pub struct Server {
     pub url: String,
     pub port: u16,
-    /// As PEM.
+    /// The certificate is in PEM.
     pub certificate: String,
     pub connections: Arc<Connections>,
     listener: std::net::TcpListener,

@@ -30,7 +30,7 @@ use crate::client::outage::warn_unless_outage;
 use crate::io::grpc::{self, CallError};
 use crate::limits::{DRA_CALL_TIMEOUT, DRA_POLL_INTERVAL, DRA_WIPE_DELAY};
 
-/// As drivers list them when they register, the preferred one first.
+/// The services are named as drivers list them when they register, with the preferred one first.
 const SERVICES: [&str; 2] = ["v1.DRAPlugin", "v1beta1.DRAPlugin"];
 const HEALTH_SERVICES: [&str; 2] = ["v1.DRAResourceHealth", "v1alpha1.DRAResourceHealth"];
 const PREPARE: &str = "NodePrepareResources";

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-/// Of both `NodePrepareResources` and `NodeUnprepareResources`.
+/// The request of both `NodePrepareResources` and `NodeUnprepareResources`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Request {
     #[prost(message, repeated, tag = "1")]
     pub claims: Vec<Claim>,
 }
 
-/// It is also stored.
+/// This message is also stored.
 #[derive(Clone, PartialEq, Message, Serialize, Deserialize)]
 pub(super) struct Claim {
     #[prost(string, tag = "1")]
@@ -45,7 +45,7 @@ pub(super) struct Unprepared {
     pub error: String,
 }
 
-/// It is also stored.
+/// This message is also stored.
 #[derive(Clone, PartialEq, Message, Serialize, Deserialize)]
 pub(crate) struct Device {
     /// Empty if it belongs to all requests of the claim.

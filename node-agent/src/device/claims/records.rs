@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::PrepareError;
 use super::messages::{Claim, Device};
 
-/// Its JSON is the file on disk.
+/// The JSON of this struct is the file on disk.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Records {
-    /// By [`Record::key`].
+    /// The records, by [`Record::key`].
     claims: BTreeMap<String, Record>,
 }
 
@@ -23,11 +23,12 @@ pub(super) struct Record {
     pub claim: Claim,
     /// Driver, pool and name of each device that the scheduler has chosen.
     allocation: BTreeSet<(String, String, String)>,
-    /// Their uids.
+    /// The uids of the pods that use the claim.
     pub pods: BTreeSet<String>,
     /// What each driver has prepared.
     pub devices: BTreeMap<String, Vec<Device>>,
-    /// Not stored, because a reboot undoes what drivers have done. Their calls are idempotent.
+    /// The state is not stored, because a reboot undoes what drivers have done. Their calls are
+    /// idempotent.
     #[serde(skip)]
     pub state: State,
 }

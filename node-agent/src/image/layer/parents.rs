@@ -54,7 +54,7 @@ pub(in crate::image) fn add_layer(
 struct Version<'a> {
     layer: &'a Path,
     is_listed: bool,
-    /// As unpacked.
+    /// The access rights as unpacked.
     stored: Access,
     /// What containerd would have made of it.
     source: Source<'a>,

@@ -45,7 +45,7 @@ pub(in crate::image) struct Entry {
     pub gid: i64,
     /// Seconds and nanoseconds. As in containerd, never before 1970.
     pub modified: (i64, i64),
-    /// With the holes of a sparse file.
+    /// The size, with the holes of a sparse file.
     pub size: u64,
     pub xattrs: Vec<(String, Vec<u8>)>,
 }

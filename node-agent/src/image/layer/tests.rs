@@ -507,7 +507,7 @@ fn invalid_names_and_owners_are_errors() {
     );
 }
 
-/// On a stack as small as that of a worker thread.
+/// This runs on a stack as small as that of a worker thread.
 #[test]
 fn deeply_nested_paths_do_not_overflow_the_stack() {
     let deep = "d/".repeat(2000);

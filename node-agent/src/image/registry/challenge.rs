@@ -86,7 +86,8 @@ fn value(text: &str) -> Option<(String, &str)> {
     }
 }
 
-/// For `/v2/REPOSITORY/KIND/VERSION`. After a redirect, the repository may differ from the image's.
+/// Returns the scope for `/v2/REPOSITORY/KIND/VERSION`. After a redirect, the repository may differ
+/// from the image's.
 fn scope_of(url: &Uri) -> Option<String> {
     let repository = url.path().strip_prefix("/v2/")?.rsplitn(3, '/').nth(2)?;
     Some(format!("repository:{repository}:pull"))

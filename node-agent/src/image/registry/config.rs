@@ -25,7 +25,7 @@ use crate::image::{Credential, config_file};
 /// The default is an empty file.
 #[derive(Clone, Debug, Default)]
 pub struct Registries {
-    /// By [`host_key`].
+    /// The settings of hosts, by [`host_key`].
     pub(super) hosts: BTreeMap<String, Host>,
     pub(crate) mirrors: Vec<Mirror>,
     pub(crate) credentials: Vec<Credential>,

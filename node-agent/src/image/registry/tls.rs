@@ -8,7 +8,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, ClientConfig, Error};
 
-/// Without any, imported images and registries with their own authority still work.
+/// The system's authorities. Without any, imported images and registries with their own authority
+/// still work.
 static SYSTEM: LazyLock<Roots> = LazyLock::new(|| {
     let roots = Roots::of_system();
     if roots.is_empty() {

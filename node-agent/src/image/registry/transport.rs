@@ -27,7 +27,7 @@ type Client = kontiki_http_client::Client<Empty<Bytes>>;
 #[derive(Debug)]
 pub(super) struct Transport {
     default: Client,
-    /// By [`host_key`].
+    /// The clients, by [`host_key`].
     clients: BTreeMap<String, Clients>,
     is_plain: BTreeMap<String, bool>,
     proxies: Arc<Proxies>,
@@ -72,7 +72,7 @@ impl Transport {
         }
     }
 
-    /// Of the registry itself.
+    /// Returns the scheme of the registry itself.
     pub(super) fn scheme(&self, image: &Reference) -> &'static str {
         let is_plain = self
             .is_plain

@@ -8,7 +8,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
     Binary,
-    /// For old browsers: a digit, then the data as base64.
+    /// This encoding is for old browsers. It has a digit, and then the data as base64.
     Base64,
 }
 

@@ -35,7 +35,7 @@ const fn socket(
     }
 }
 
-/// For exec and attach.
+/// The protocols for exec and attach.
 pub(crate) const SOCKET_PROTOCOLS: [SocketProtocol; 6] = [
     socket("v5.channel.k8s.io", Encoding::Binary, Form::Json, true),
     socket("v4.channel.k8s.io", Encoding::Binary, Form::Json, false),
@@ -59,7 +59,7 @@ pub(crate) enum PortProtocol {
     Channels(Encoding),
 }
 
-/// For port-forward.
+/// The protocols for port-forward.
 pub(crate) const PORT_PROTOCOLS: [(&str, PortProtocol); 4] = [
     ("SPDY/3.1+portforward.k8s.io", PortProtocol::Tunnel),
     (

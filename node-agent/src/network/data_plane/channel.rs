@@ -27,7 +27,7 @@ use crate::network::desired::{Group, Job, Name, Port};
 const HEADER_BYTES: usize = 5;
 const READ_BYTES: usize = 16 << 10;
 
-/// From an agent to its own data plane, which is of the same release.
+/// An order from an agent to its own data plane, which is of the same release.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Order {
     /// The first order.

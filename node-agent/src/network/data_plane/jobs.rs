@@ -40,7 +40,7 @@ pub(super) struct Jobs {
 
 struct Running {
     accepting: AbortOnDropHandle<()>,
-    /// For the successor.
+    /// The socket is kept for the successor.
     socket: Option<OwnedFd>,
     gateway: Option<Gateway>,
 }

@@ -27,7 +27,8 @@ use crate::runtime;
 const SOCKET: &str = "data-plane.sock";
 const NEW_SOCKET: &str = "data-plane.new";
 
-/// Its path may be too long for the address of a socket, so that leads through `/proc`.
+/// The run directory. Its path may be too long for the address of a socket, so the address leads
+/// through `/proc`.
 struct RunDir(File);
 
 impl RunDir {
@@ -44,7 +45,7 @@ impl RunDir {
 pub(super) struct Handover {
     listener: UnixListener,
     run_dir: PathBuf,
-    /// Of [`SOCKET`]. The listener keeps it from being reused.
+    /// The inode of [`SOCKET`]. The listener keeps it from being reused.
     inode: u64,
     ports_written_at: Option<SystemTime>,
 }

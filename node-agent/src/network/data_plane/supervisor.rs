@@ -183,7 +183,8 @@ impl Supervisor {
     }
 }
 
-/// It runs from the shims' copy of the program, so the file can be overwritten meanwhile.
+/// Starts the data plane from the shims' copy of the program, so that the program's file can be
+/// overwritten meanwhile.
 async fn spawn(runtime: &Runtime, arguments: &[String], agent: UnixStream) -> io::Result<Child> {
     Command::new(runtime.sealed_program().await?)
         .arg0("kontiki")

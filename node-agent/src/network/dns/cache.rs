@@ -8,7 +8,7 @@ use crate::limits::{DNS_CACHE_ENTRIES_MAX, DNS_CACHE_TTL_MAX_S};
 
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
-    /// By the query without its id.
+    /// The entries, by the query without its id.
     entries: HashMap<Vec<u8>, Entry>,
 }
 

@@ -163,7 +163,7 @@ mod tests {
     #[derive(Default)]
     struct Mock {
         is_silent: AtomicBool,
-        /// Without health checks.
+        /// The number of queries, without health checks.
         asked: AtomicUsize,
     }
 

@@ -73,7 +73,7 @@ pub(crate) struct Query {
     pub id: u16,
     pub name: Name,
     pub kind: u16,
-    /// As the client wrote it, since some check the case of letters.
+    /// The question is kept as the client wrote it, since some clients check the case of letters.
     question: Vec<u8>,
     /// Largest datagram that the client accepts, if it says so.
     datagram_size: Option<u16>,

@@ -19,7 +19,8 @@ pub(crate) type SecretName = (String, String);
 #[derive(Debug)]
 pub(crate) struct Certificates {
     by_host: ByHost<Arc<CertifiedKey>>,
-    /// For all other hosts. No client trusts it, but those that do not ask for trust can connect.
+    /// The certificate for all other hosts. No client trusts it, but those that do not ask for
+    /// trust can connect.
     fallback: Arc<CertifiedKey>,
 }
 

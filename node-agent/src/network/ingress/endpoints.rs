@@ -19,7 +19,7 @@ pub(crate) enum Protocol {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Endpoints {
-    /// In the order in which they are tried.
+    /// The addresses are in the order in which they are tried.
     pub addresses: Vec<SocketAddr>,
     pub protocol: Protocol,
 }

@@ -13,7 +13,7 @@ const LINE_KEPT: usize = 48;
 pub(crate) struct Scanner {
     state: State,
     line: Vec<u8>,
-    /// Of the request whose head is being read.
+    /// The framing of the request whose head is being read.
     framing: Option<State>,
 }
 
@@ -24,9 +24,9 @@ enum State {
     Path,
     Query,
     Version,
-    /// Or a trailer.
+    /// A header or a trailer is being read.
     Header,
-    /// With the bytes that are left.
+    /// This many bytes of a body are left.
     Body(u64),
     ChunkSize,
     /// Including the line end after the data.

@@ -29,12 +29,12 @@ pub(crate) struct RoutedRequest {
     pub rule: Arc<Rule>,
     pub client: Client,
     method: Method,
-    /// In lower case, without a final dot.
+    /// The host is in lower case, without a final dot.
     host: String,
     port: Option<u16>,
     /// Normalised and decoded.
     path: Vec<u8>,
-    /// As the client has spelt it, unless it had dot segments.
+    /// The path is as the client has spelt it, unless it had dot segments.
     sent_path: String,
     query: Option<String>,
     has_certificate: bool,

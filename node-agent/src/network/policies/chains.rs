@@ -75,11 +75,11 @@ pub struct Chain {
 pub enum Match {
     Always,
     PeerWithin(Direction, Network),
-    /// In a [`Set::Pods`].
+    /// The peer is in a [`Set::Pods`].
     PeerIn(Direction, Id),
-    /// From the first to the last.
+    /// The port is within this range, which includes both ends.
     PortWithin(Protocol, u16, u16),
-    /// In a [`Set::Ports`].
+    /// The port is in a [`Set::Ports`].
     PortIn(Id),
 }
 

@@ -185,7 +185,7 @@ fn watch<K: Kind>(
 /// Whether the kernel has the rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kernel {
-    /// It may have those of an earlier agent, or another program has changed them.
+    /// The kernel may have the rules of an earlier agent, or another program has changed the rules.
     Unknown,
     Absent,
     Current,

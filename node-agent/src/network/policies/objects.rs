@@ -77,7 +77,7 @@ impl Pod {
 pub struct Policy {
     pub namespace: String,
     pub selector: Selector,
-    /// For each direction that the policy concerns, the chain that accepts what it allows.
+    /// The chain that accepts what the policy allows, for each direction that the policy concerns.
     pub(super) entries: Vec<(Direction, Name)>,
     pub(super) chains: Chains,
 }

@@ -8,7 +8,7 @@ use super::objects::Pod;
 use super::selector::{Labels, Selector};
 use crate::network::services::Protocol;
 
-/// As the isolated pod sees it.
+/// The direction of traffic, as the isolated pod sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Direction {
     Ingress,
@@ -58,7 +58,7 @@ impl PodGroup {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ports {
-    /// From the first to the last.
+    /// Each range has its first and its last port.
     pub ranges: BTreeSet<(Protocol, u16, u16)>,
     /// Each pod has its own number for a name.
     pub names: BTreeSet<(Protocol, String)>,

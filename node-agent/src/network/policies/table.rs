@@ -35,7 +35,7 @@ impl Element {
     }
 }
 
-/// At once, and in this order: creates chains, removes and adds elements, and deletes chains.
+/// One transaction creates chains, removes and adds elements, and deletes chains, in this order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Changes {
     pub new_chains: Vec<Arc<Chain>>,
@@ -69,10 +69,10 @@ struct Entry {
 /// in the kernel.
 #[derive(Debug, Default)]
 pub struct Table {
-    /// By `NAMESPACE/NAME`.
+    /// The policies, by `NAMESPACE/NAME`.
     policies: BTreeMap<String, Policy>,
     namespaces: HashMap<String, Labels>,
-    /// By uid.
+    /// The pods, by uid.
     pods: HashMap<String, Entry>,
     chains: Chains,
     /// Whether `chains` have to be found again.

@@ -291,7 +291,7 @@ impl PodRoutes {
         set_up_device(netlink, &name, VXLAN_OVERHEAD, own, links).map(Some)
     }
 
-    /// Also removes the peers that are gone.
+    /// Opens WireGuard's link, and removes the peers that are gone.
     fn open_wireguard(
         &self,
         netlink: &mut Netlink,

@@ -65,7 +65,7 @@ struct Endpoints {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 struct Endpoint {
-    /// As wide as in the API: one Node that cannot be read fails the list of all.
+    /// The type is as wide as in the API: one Node that cannot be read fails the list of all.
     #[serde(rename = "Port", default)]
     port: i32,
 }
@@ -79,7 +79,7 @@ pub(crate) struct Location {
 }
 
 impl Node {
-    /// Its first `InternalIP` of IPv4.
+    /// Returns the node's first `InternalIP` of IPv4.
     pub(crate) fn address(&self) -> Option<IpAddr> {
         let addresses = self
             .status

@@ -37,11 +37,11 @@ pub struct OwnNode {
 /// Where packets for a node's pods are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hop {
-    /// To this neighbour.
+    /// Packets go to this neighbour.
     Direct(IpAddr),
-    /// By VXLAN to this address. The node's IPv4 range identifies its end of the tunnel.
+    /// Packets go by VXLAN to this address. The node's IPv4 range identifies its end of the tunnel.
     Tunnel(IpAddr, Network),
-    /// By WireGuard.
+    /// Packets go by WireGuard.
     Encrypted(IpAddr, PublicKey),
 }
 

@@ -79,7 +79,7 @@ impl Services {
         inspect(&self.objects.read())
     }
 
-    /// For the data plane's copy.
+    /// Edits the data plane's copy of a Service.
     pub(crate) fn edit(&self, name: ServiceName, change: impl FnOnce(&mut Entry)) {
         self.objects.write().edit(name, change);
     }

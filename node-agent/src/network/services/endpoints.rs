@@ -55,7 +55,7 @@ impl Endpoints {
 /// The endpoints of a Service that have addresses of one family.
 pub(super) struct Slices<'a> {
     slices: Vec<Slice>,
-    /// By protocol and name.
+    /// The ports, by protocol and name.
     ports: HashMap<Protocol, HashMap<&'a str, Numbers>>,
     /// Where a subset starts. It differs between nodes, so that all endpoints get connections.
     offset: usize,
@@ -72,7 +72,7 @@ struct Slice {
     ready: Addresses,
     ready_in_zone: Addresses,
     ready_here: Addresses,
-    /// They terminate, but serve until then.
+    /// These endpoints are terminating, but serve until they have ended.
     terminating: Addresses,
     terminating_here: Addresses,
 }
@@ -112,8 +112,8 @@ impl<'a> Slices<'a> {
         all
     }
 
-    /// At most `share` endpoints. With a `trafficDistribution`, those further away are used if
-    /// there are no near ones.
+    /// Chooses at most `share` endpoints. With a `trafficDistribution`, those further away are used
+    /// if there are no near ones.
     pub(super) fn of(
         &self,
         port: &ServicePort,

@@ -20,7 +20,7 @@ use crate::network::routes::objects::Node;
 #[derive(Default)]
 pub(super) struct Nodes {
     events: Option<BoxStream<'static, Event<Node>>>,
-    /// By name. `None` until the first list is complete.
+    /// The addresses of the nodes by name, or `None` until the first list is complete.
     known: Option<HashMap<String, IpAddr>>,
     /// What a list that is still arriving has contained so far.
     listed: HashMap<String, IpAddr>,

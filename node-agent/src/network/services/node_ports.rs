@@ -146,7 +146,7 @@ impl NodePorts {
         );
     }
 
-    /// For an owner that has `count` ports already.
+    /// Takes a port for an owner that has `count` ports already.
     fn take(
         &mut self,
         name: &ServiceName,
@@ -298,7 +298,7 @@ mod tests {
         }
     }
 
-    /// Those of the wanted ports of an `externalIP` that are served.
+    /// Returns the wanted ports of an `externalIP` that are served.
     fn claim(
         ports: &mut NodePorts,
         owner: &str,

@@ -44,7 +44,7 @@ type Name = (String, String);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Entry {
     pub service: Option<Arc<Service>>,
-    /// By name.
+    /// The slices, by name.
     pub slices: BTreeMap<String, Arc<EndpointSlice>>,
 }
 
@@ -113,7 +113,7 @@ impl Objects {
         }
     }
 
-    /// Like [`apply_service`](Self::apply_service).
+    /// Works like [`apply_service`](Self::apply_service).
     pub(crate) fn apply_slice(
         &mut self,
         event: Event<EndpointSlice>,
@@ -141,7 +141,7 @@ impl Objects {
         }
     }
 
-    /// For a copy, which gets no events.
+    /// Edits a copy, which gets no events.
     pub(crate) fn edit(&mut self, name: ServiceName, change: impl FnOnce(&mut Entry)) {
         change(self.entries.entry(name.clone()).or_default());
         self.forget_if_empty(&name);

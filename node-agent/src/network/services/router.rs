@@ -30,7 +30,7 @@ use crate::network::problems::{Problem, Problems};
 use crate::network::siblings::Siblings;
 use crate::supervision::contain;
 
-/// In the run directory. Each agent writes it before its first rules.
+/// This file is in the run directory. Each agent writes it before its first rules.
 pub(crate) const PORTS_FILE: &str = "ports";
 
 /// Keeps the kernel's rules.

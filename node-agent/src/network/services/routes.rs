@@ -56,7 +56,7 @@ pub struct Route {
     pub owner: Owner,
     /// Without any, connections are refused.
     pub backends: BTreeSet<Backend>,
-    /// Those on this node.
+    /// The backends on this node.
     pub local: BTreeSet<Backend>,
     /// Endpoints exist, but not on this node, where the traffic policy wants them.
     pub is_excluded: bool,
@@ -78,7 +78,7 @@ pub fn routes<'a>(
     plan(name, service, slices, node).0
 }
 
-/// Like [`routes`], and says which limits the Service exceeds.
+/// Works like [`routes`], and says which limits the Service exceeds.
 pub(crate) fn plan<'a>(
     name: &ServiceName,
     service: &Service,
@@ -260,7 +260,7 @@ pub fn uses_affinity(service: &Service) -> bool {
         .is_some_and(|spec| affinity_s(spec).is_some())
 }
 
-/// Those that this node serves. Past a limit, they admit nobody.
+/// Returns the external addresses that this node serves. Past a limit, they admit nobody.
 fn external_addresses(
     service: &Service,
     spec: &ServiceSpec,

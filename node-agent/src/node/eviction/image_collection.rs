@@ -33,7 +33,7 @@ impl<'a> ImageCollector<'a> {
         }
     }
 
-    /// Like [`Self::collect`], and reports a disk that stays too full.
+    /// Works like [`Self::collect`], and reports a disk that stays too full.
     pub(crate) async fn collect_if_due(&mut self) {
         if Instant::now() < self.due {
             return;

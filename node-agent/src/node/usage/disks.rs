@@ -34,7 +34,7 @@ pub(crate) struct Disks(Arc<Mutex<HashMap<String, Measured>>>);
 struct Measured {
     at: Instant,
     used: PodUse,
-    /// By the name of the container.
+    /// The size of the logs, by the name of the container.
     logs: HashMap<String, DiskUse>,
 }
 

@@ -60,7 +60,7 @@ const CADVISOR: [Metric; 10] = [
     }),
 ];
 
-/// Those of [`CADVISOR`] that the whole node has too, as its root cgroup.
+/// The metrics of [`CADVISOR`] that the whole node has too, as its root cgroup.
 const OF_NODE: [&str; 4] = [CPU.0, WORKING_SET.0, "memory_usage_bytes", "memory_rss"];
 /// Dashboards select the traffic of pods by `image!=""`, which is a kubelet's pause image.
 const SANDBOX_IMAGE: &str = "sandbox";

@@ -60,7 +60,7 @@ fn find(configured: &Path, path: &OsStr) -> BTreeMap<String, PathBuf> {
     usual.chain(configured).collect()
 }
 
-/// For the Node's status. The empty name is the default.
+/// Lists the handlers for the Node's status. The empty name is the default.
 pub(crate) fn status() -> Vec<NodeRuntimeHandler> {
     let handler = |name: &str, user_namespaces| NodeRuntimeHandler {
         name: Some(name.to_owned()),

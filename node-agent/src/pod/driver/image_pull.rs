@@ -23,7 +23,7 @@ use crate::pod::pull_secrets;
 
 /// How long to wait for the registry if the image was imported.
 const IMPORTED_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between the Events about a long pull.
+/// The time between the Events about a long pull.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The reason and message of a container that waits for its image.

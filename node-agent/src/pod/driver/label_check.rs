@@ -13,9 +13,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 #[derive(Default)]
 pub(crate) struct LabelCheck {
-    /// By uid.
+    /// The pods, by uid.
     pub waiting: HashMap<String, Arc<Pod>>,
-    /// With the pods that were waiting when it began. For later ones, its answer may be too old.
+    /// The read of the Node, with the pods that were waiting when it began. For later pods, its
+    /// answer may be too old.
     read: Option<(Vec<String>, AbortOnDropHandle<Option<Node>>)>,
 }
 

@@ -15,7 +15,7 @@ use crate::pod::timeline::{REPORTED, Timeline};
 
 #[derive(Debug, Default)]
 pub struct PodTable {
-    /// By namespace and name. A newer pod replaces an older one of the same name.
+    /// The pods, by namespace and name. A newer pod replaces an older one of the same name.
     pods: RwLock<HashMap<(String, String), Entry>>,
     /// Cancelled when the first list of pods is complete.
     complete: CancellationToken,

@@ -333,7 +333,7 @@ type Outcome = Result<Option<String>, Failure>;
 /// Why a probe did not succeed.
 #[derive(Debug)]
 enum Failure {
-    /// With the output of the probe.
+    /// The probe has failed with this output.
     Unhealthy(String),
     /// The probe could not run, e.g. because its command does not exist.
     Impossible(String),

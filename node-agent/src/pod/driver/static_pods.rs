@@ -19,7 +19,7 @@ use crate::pod::admission::REJECTED;
 use crate::pod::mirror::{Mirror, origin};
 use crate::pod::preemption::PREEMPTING;
 
-/// By file name; the error says what is wrong with the file.
+/// The manifests by file name. An error says what is wrong with the file.
 type Manifests = BTreeMap<String, Result<Mirror, String>>;
 
 enum Action<'a> {

@@ -49,7 +49,7 @@ pub(crate) struct State {
     is_ready: bool,
     /// Issued tokens with the period in which they need no renewal, by path.
     tokens: BTreeMap<String, (String, std::ops::Range<Timestamp>)>,
-    /// By the index of their source.
+    /// The credentials, by the index of their source.
     credentials: BTreeMap<usize, pod_certificate::Credential>,
     /// The size of a claim's volume, as far as this node has expanded it.
     size_bytes: Option<i64>,

@@ -42,7 +42,7 @@ pub enum Activity {
 /// as waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PostStart {
-    /// Or there is none.
+    /// The hook has ended, or there is none.
     Ended,
     Due,
     Running,

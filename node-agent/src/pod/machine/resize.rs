@@ -46,7 +46,7 @@ struct Target {
     pod: Total,
     /// The pod's own amounts, which containers inherit.
     own: Amounts,
-    /// With the instance that is resized.
+    /// The containers, each with the instance that is resized.
     containers: Vec<(usize, Option<u32>, ResourceRequirements)>,
 }
 

@@ -38,7 +38,8 @@ impl Machine {
         !policy.restarts(self.containers[container].kind, EXIT_CODE_UNKNOWN)
     }
 
-    /// From the exit that triggers the rule until all other containers have stopped.
+    /// Whether all containers are restarting. That lasts from the exit that triggers the rule until
+    /// all other containers have stopped.
     pub fn is_restarting_all(&self) -> bool {
         let records = self.containers.iter().zip(containers_of(self.spec()));
         let mut actions = records

@@ -252,7 +252,8 @@ mod tests {
         assert_eq!(rules[rules.len() - 2..], ["c 136:* rwm", "c 10:200 rwm"]);
     }
 
-    /// Also runs on hybrid machines, whose unified hierarchy supports device programs too.
+    /// This test also runs on hybrid machines, whose unified hierarchy supports device programs
+    /// too.
     #[test]
     fn the_program_allows_the_same_devices() {
         let mut mounts = Mounts::read().unwrap();

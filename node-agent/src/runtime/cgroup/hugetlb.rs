@@ -15,7 +15,7 @@ pub(super) fn limit_v1(directory: &Path, limit: HugePages) -> io::Result<()> {
     write(directory, "limit_in_bytes", limit)
 }
 
-/// Also enables the controller, which nodes without huge pages do without.
+/// Sets the limit. It also enables the controller, which nodes without huge pages do without.
 pub(super) fn limit_v2(root: &Path, path: &Path, limit: HugePages) -> io::Result<()> {
     let mut directory = root.to_owned();
     for name in path {

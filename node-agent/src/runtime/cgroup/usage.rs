@@ -12,7 +12,7 @@ pub struct Usage {
     /// CPU time since the cgroup was created.
     pub cpu_ns: u64,
     pub memory_bytes: u64,
-    /// Without files that were read a while ago, which the kernel frees first.
+    /// The memory in use, without files that were read a while ago, which the kernel frees first.
     pub working_set_bytes: u64,
     /// Memory that does not belong to files.
     pub rss_bytes: u64,

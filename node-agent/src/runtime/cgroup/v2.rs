@@ -35,7 +35,7 @@ const EVACUATION_PAUSE: Duration = Duration::from_millis(2);
 #[derive(Debug)]
 pub(super) struct V2 {
     root: PathBuf,
-    /// Those of [`CONTROLLERS`] that are available at the root.
+    /// The [`CONTROLLERS`] that are available at the root.
     available: Vec<&'static str>,
     devices: DeviceRules,
 }

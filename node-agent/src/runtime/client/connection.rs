@@ -63,7 +63,7 @@ struct Reply {
 /// A command or an attachment that has started.
 #[derive(Debug)]
 pub(super) struct Started {
-    /// In the order of [`Answer::Session`].
+    /// The descriptors are in the order of [`Answer::Session`].
     pub(super) descriptors: Vec<OwnedFd>,
     pub(super) exit: watch::Receiver<Option<Exit>>,
 }

@@ -33,9 +33,9 @@ pub(super) struct EmptySandbox {
     pub(super) connection: Connection,
     pub(super) shim: ShimProcess,
     pub(super) shim_version: u32,
-    /// Of its state directory.
+    /// The name of its state directory.
     name: String,
-    /// From the node's range. Empty with CNI plugins.
+    /// The addresses from the node's range. With CNI plugins, there are none.
     allocated: Vec<Address>,
     ips: Vec<IpAddr>,
 }

@@ -49,7 +49,7 @@ impl Runtime {
             .usage(&self.cgroup_of(pod_uid, container_id)?)
     }
 
-    /// Like [`Self::pod_usage`], for what only monitoring reads.
+    /// Works like [`Self::pod_usage`], for what only monitoring reads.
     pub(crate) fn container_details(&self, pod_uid: &str, container_id: &str) -> Option<Details> {
         Some(
             self.inner

@@ -140,8 +140,8 @@ impl Failure {
 pub(super) struct ChildEnds {
     /// Delivers a byte once the child is in its cgroups, or end of file if the shim has died.
     pub(super) release: OwnedFd,
-    /// For a container with hooks: receives a byte once its volumes and devices are mounted. The
-    /// child then waits for another release.
+    /// For a container with hooks, this receives a byte once its volumes and devices are mounted.
+    /// The child then waits for another release.
     pub(super) mounted: Option<OwnedFd>,
     /// Receives a [`Failure`].
     pub(super) report: OwnedFd,

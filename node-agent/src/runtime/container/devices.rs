@@ -213,7 +213,7 @@ pub(super) fn node_name(index: usize) -> CString {
     CString::new(index.to_string()).expect("invariant: a number has no NUL")
 }
 
-/// With paths that are relative to `/dev`.
+/// Returns the standard devices, with paths that are relative to `/dev`.
 fn standard() -> [Device; STANDARD.len()] {
     STANDARD.map(|(name, major, minor)| Device {
         path: name.into(),

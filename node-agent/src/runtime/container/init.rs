@@ -16,7 +16,7 @@ use super::pod_mounts::PodMounts;
 use crate::io::id_map::IdMap;
 use crate::runtime::sys::{self, Child, SingleThreaded};
 
-/// As in upstream's `pause` image.
+/// The user is the same as in upstream's `pause` image.
 const USER: u32 = 65535;
 
 /// Returns when the process is ready. It dies with the shim.

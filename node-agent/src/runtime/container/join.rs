@@ -34,12 +34,12 @@ use crate::runtime::sys::{self, Child, SingleThreaded};
 /// A running container, as [`join`] needs it.
 pub(in crate::runtime) struct Target<'a> {
     pub(in crate::runtime) plan: &'a ContainerPlan,
-    /// Its environment, with the variables that the runtime added.
+    /// The container's environment, with the variables that the runtime added.
     pub(in crate::runtime) env: &'a [String],
-    /// Its first process.
+    /// The container's first process.
     pub(in crate::runtime) pidfd: BorrowedFd<'a>,
     pub(in crate::runtime) pid: u32,
-    /// Its devpts instance.
+    /// The container's devpts instance.
     pub(in crate::runtime) terminals: &'a OwnedFd,
     pub(in crate::runtime) cgroup: &'a Path,
     pub(in crate::runtime) mounts: &'a PodMounts,

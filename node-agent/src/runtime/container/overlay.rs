@@ -357,13 +357,13 @@ mod tests {
             fs::write(path, content).unwrap();
         }
 
-        /// Like an unpacked `.wh.<name>`.
+        /// Writes the equivalent of an unpacked `.wh.<name>`.
         fn write_whiteout(&self, layer: usize, path: &str) {
             let path = self.layers[layer].join(path);
             mknodat(CWD, path, FileType::CharacterDevice, Mode::empty(), 0).unwrap();
         }
 
-        /// Like an unpacked `.wh..wh..opq`.
+        /// Writes the equivalent of an unpacked `.wh..wh..opq`.
         fn make_opaque(&self, layer: usize, path: &str) {
             let path = self.layers[layer].join(path);
             fs::create_dir_all(&path).unwrap();

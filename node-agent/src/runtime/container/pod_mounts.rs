@@ -32,7 +32,7 @@ pub(super) struct MountNamespace {
 }
 
 impl MountNamespace {
-    /// That of the calling thread.
+    /// Opens the namespace of the calling thread.
     pub(super) fn current() -> io::Result<Self> {
         Ok(Self {
             namespace: current_namespace()?,
@@ -64,7 +64,7 @@ fn current_namespace() -> io::Result<OwnedFd> {
 pub(in crate::runtime) struct PodMounts {
     pub(super) node: MountNamespace,
     pod: MountNamespace,
-    /// Those to whom the containers' files belong, if they are not the node's.
+    /// The users to whom the containers' files belong, if they are not the node's.
     pub(super) users: Option<UserNamespace>,
     /// The agent's, which has the volumes that must not reach a disk.
     pub(super) run_dir: PathBuf,
@@ -220,7 +220,7 @@ fn mount_kernel_views(root: BorrowedFd<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// For a tmpfs that holds only directories. 0 would be unlimited.
+/// The size for a tmpfs that holds only directories. 0 would be unlimited.
 const EMPTY_SIZE: u64 = 4096;
 
 /// POSIX shared memory consists of the files in `/dev/shm`, so `hostIPC` includes the node's.

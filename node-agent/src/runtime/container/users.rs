@@ -135,7 +135,7 @@ impl UserNamespace {
         sys::map_users_of_mount(mount, self.namespace.as_fd())
     }
 
-    /// Like [`sys::clone3`], but the child is root in the user namespace, and so are its new
+    /// Works like [`sys::clone3`], but the child is root in the user namespace, and so are its new
     /// namespaces. `pids` is a process whose PID namespace it joins.
     pub(super) fn clone(
         &self,

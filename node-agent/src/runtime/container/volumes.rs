@@ -357,7 +357,7 @@ fn clone_below(root: &Path, sub_path: &Path) -> io::Result<OwnedFd> {
     clone_tree_at(found.as_fd())
 }
 
-/// Like [`clone_tree`], for an open file or directory.
+/// Works like [`clone_tree`], for an open file or directory.
 pub(super) fn clone_tree_at(found: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     Ok(open_tree(found, c"", CLONE | OpenTreeFlags::AT_EMPTY_PATH)?)
 }
@@ -380,7 +380,7 @@ pub(super) fn tmpfs(plan: &TmpfsPlan) -> io::Result<OwnedFd> {
     )?)
 }
 
-/// It has no size: the cgroups limit the pages.
+/// Creates a hugetlbfs. It has no size, because the cgroups limit the pages.
 pub(super) fn hugetlbfs(plan: &TmpfsPlan, page_bytes: u64) -> io::Result<OwnedFd> {
     let context = fsopen("hugetlbfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_set_string(&context, "pagesize", page_bytes.to_string())?;

@@ -28,7 +28,7 @@ const FIREWALLD: &str = "firewalld";
 /// A chain that sees the packets that the machine forwards or receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BaseChain {
-    /// Its number, and its name in `nft`.
+    /// The family's number, and its name in `nft`.
     family: (i32, &'static str),
     table: String,
     name: String,

@@ -69,7 +69,7 @@ impl Filter {
         self.run_all(&admission(&self.list()?, bridge))
     }
 
-    /// In the format of `iptables -S`.
+    /// Lists the rules in the format of `iptables -S`.
     pub(crate) fn list(self) -> io::Result<String> {
         self.run("-S")
     }

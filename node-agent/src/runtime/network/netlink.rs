@@ -43,7 +43,7 @@ pub(crate) const ETHERNET_MTU: u32 = 1500;
 #[derive(Debug)]
 pub struct Netlink {
     socket: OwnedFd,
-    /// For ioctls that look up interfaces by name.
+    /// This socket is for ioctls that look up interfaces by name.
     datagram: OwnedFd,
     sequence: u32,
 }
@@ -412,7 +412,7 @@ impl Encoder {
     }
 }
 
-/// Of WireGuard.
+/// A public key of WireGuard.
 pub type PublicKey = [u8; 32];
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub(crate) struct Hook {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Field(u32, u32);
 
-/// Of the table's family.
+/// An address of the table's family.
 pub(crate) const ADDRESS: Field = Field(7, 4);
 const IPV6_ADDRESS: Field = Field(8, 16);
 /// Names of other things, shown like IPv6 addresses.
@@ -58,7 +58,7 @@ pub(crate) const NUMBER: Field = Field(19, 4);
 
 /// What a map has for each key.
 pub(crate) enum Value {
-    /// It is a set.
+    /// There is no value, as in a set.
     Nothing,
     Verdict,
     Fields(&'static [Field]),

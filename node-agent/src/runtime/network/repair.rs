@@ -63,7 +63,8 @@ impl NodeNetwork {
         *self.are_ports_isolated.lock() != Some(sysctls::ports_need_isolation())
     }
 
-    /// Also forgets the ports that are gone, and learns those of an earlier agent's pods.
+    /// Lists our own ports. It also forgets the ports that are gone, and learns those of an earlier
+    /// agent's pods.
     fn own_ports(&self, netlink: &mut Netlink, bridge: u32) -> io::Result<Vec<Link>> {
         // Locked first, or the list could lack a port that is added meanwhile.
         let mut ports = self.ports.lock();

@@ -30,8 +30,8 @@ pub(super) fn forward_ipv6() -> io::Result<()> {
     std::fs::write(ALL, "1")
 }
 
-/// For an interface that carries packets of pods. It ignores router advertisements, with which a
-/// pod could become the node's gateway (CVE-2020-10749).
+/// Sets up an interface that carries packets of pods. The interface then ignores router
+/// advertisements, with which a pod could become the node's gateway (CVE-2020-10749).
 pub(super) fn carry_pods(interface: &str) -> io::Result<()> {
     set("ipv6", interface, "accept_ra", "0")?;
     set("ipv4", interface, "forwarding", "1")

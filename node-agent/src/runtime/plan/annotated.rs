@@ -18,7 +18,8 @@ const POD_ANNOTATIONS: &str = "kontiki/pod-annotations";
 const PORT_MAPPINGS: &str = "kontiki/port-mappings";
 const WRITABLE_SUBMOUNTS: &str = "kontiki/writable-submounts";
 
-/// By direction. A sandbox has them as its pod does, and only CNI plugins act on them.
+/// The annotations, by direction. A sandbox has them as its pod does, and only CNI plugins act on
+/// them.
 pub(crate) const BANDWIDTH_ANNOTATIONS: [(&str, &str); 2] = [
     ("ingress", "kubernetes.io/ingress-bandwidth"),
     ("egress", "kubernetes.io/egress-bandwidth"),
@@ -36,7 +37,7 @@ pub(crate) struct Hook {
     /// `NAME=value`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub env: Vec<String>,
-    /// In seconds.
+    /// The timeout is in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<u64>,
 }
@@ -56,7 +57,7 @@ pub(crate) enum Moment {
 pub(crate) struct PortMapping {
     pub host_port: i32,
     pub container_port: i32,
-    /// In lower case.
+    /// The protocol is in lower case.
     pub protocol: String,
     #[serde(rename = "hostIP")]
     pub host_ip: String,
@@ -81,7 +82,7 @@ pub(crate) enum AppArmor {
 }
 
 impl AppArmor {
-    /// As the kernel knows it.
+    /// Returns the name as the kernel knows it.
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::DefaultIfAvailable | Self::RuntimeDefault => "kontiki-default",
@@ -146,7 +147,8 @@ impl SandboxPlan {
         write(&mut self.annotations, HUGE_PAGES, limits);
     }
 
-    /// Those of [`Self::tmpfs`] that are a hugetlbfs instead, with the bytes of a page.
+    /// Returns the entries of [`Self::tmpfs`] that are a hugetlbfs instead, with the bytes of a
+    /// page.
     pub(crate) fn huge_page_volumes(&self) -> BTreeMap<String, u64> {
         read(&self.annotations, HUGE_PAGE_VOLUMES)
             .into_iter()

@@ -89,7 +89,7 @@ impl LineSplitter {
     }
 }
 
-/// As with a kubelet, so that a log collector needs only the group 0.
+/// The mode is a kubelet's, so that a log collector needs only the group 0.
 const DIRECTORY_MODE: u32 = 0o755;
 const FILE_MODE: u32 = 0o640;
 

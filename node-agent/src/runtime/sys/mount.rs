@@ -35,14 +35,14 @@ pub(in crate::runtime) struct MountAttributes {
 }
 
 impl MountAttributes {
-    /// Not recursive.
+    /// This attribute is not recursive.
     pub(in crate::runtime) const READ_ONLY: Self = Self {
         set: libc::MOUNT_ATTR_RDONLY,
         clear: 0,
         propagation: 0,
         recursive: false,
     };
-    /// Not recursive.
+    /// This attribute is not recursive.
     pub(in crate::runtime) const NODEV: Self = Self {
         set: libc::MOUNT_ATTR_NODEV,
         ..Self::READ_ONLY

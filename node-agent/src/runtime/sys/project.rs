@@ -50,7 +50,7 @@ pub(crate) fn assign(directory: BorrowedFd<'_>, project: u32) -> io::Result<()> 
     Ok(unsafe { ioctl(directory, Setter::<FS_IOC_FSSETXATTR, _>::new(new)) }?)
 }
 
-/// Of a project in the file system that contains `on`.
+/// Reads the quota of a project in the file system that contains `on`.
 pub(crate) fn quota(on: BorrowedFd<'_>, project: u32) -> io::Result<Quota> {
     match control(on, libc::Q_GETQUOTA, project, Quota::default()) {
         // XFS has no entry for an unused project.

@@ -16,7 +16,7 @@ use crate::io::files::Files;
 use crate::volume::in_tree::{InTreeError, InTreeVolume, Plugin, Request};
 
 impl Csi {
-    /// Like [`Self::publish`].
+    /// Works like [`Self::publish`].
     pub(crate) async fn publish_in_tree(
         &self,
         pod: &Pod,

@@ -160,7 +160,7 @@ pub(crate) struct CapacityRange {
     pub required_bytes: i64,
 }
 
-/// For both `NodeUnpublishVolume` and `NodeUnstageVolume`.
+/// The request for both `NodeUnpublishVolume` and `NodeUnstageVolume`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct UnmountRequest {
     #[prost(string, tag = "1")]

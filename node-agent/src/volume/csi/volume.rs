@@ -14,7 +14,7 @@ use crate::spec::spec_of;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct CsiVolume {
-    /// That of the PersistentVolume, or of an inline volume in its pod.
+    /// The name of the PersistentVolume, or of an inline volume in its pod.
     pub name: String,
     pub source: CSIPersistentVolumeSource,
     pub access_modes: Vec<String>,

@@ -30,7 +30,7 @@ pub fn write(path: &Path, contents: &Contents, group: Option<u32>) -> io::Result
     write_around(path, contents, group, &MountPoints::default())
 }
 
-/// Like [`write()`], but keeps the mount points.
+/// Works like [`write()`], but keeps the mount points.
 pub(crate) fn write_around(
     path: &Path,
     contents: &Contents,

@@ -71,7 +71,7 @@ pub(super) async fn bind(request: &Request<'_>) -> Result<(), InTreeError> {
         .map_err(|error| with_path(request.target, error.into()).into())
 }
 
-/// Not lazily: the disk may go to another node next.
+/// Unmounts at once rather than lazily, because the disk may go to another node next.
 pub(super) async fn unmount(path: &Path) -> Result<(), InTreeError> {
     if is_mounted(path) {
         program::run(Command::new("umount").arg(path), CSI_CALL_TIMEOUT).await?;

@@ -31,7 +31,7 @@ const CHAP_KEYS: [&str; 4] = [
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lun {
-    /// As [`portal`] writes them.
+    /// The portals, as [`portal`] writes them.
     portals: Vec<String>,
     iqn: String,
     number: i32,
@@ -162,7 +162,8 @@ impl Lun {
         Ok(())
     }
 
-    /// Only those of its iface: to another initiator, the same number may be another disk.
+    /// Returns only the sessions of the LUN's iface: to another initiator, the same number may be
+    /// another disk.
     fn sessions(&self) -> Vec<Session> {
         let session = |name: String| {
             let id = name.strip_prefix("session")?.to_owned();
@@ -217,7 +218,7 @@ impl Session {
         scsi::resolve(format!("{SESSIONS}/session{}/device/..", self.id))
     }
 
-    /// They are in `targetH:C:T/H:C:T:LUN/block`.
+    /// Finds the disks, which are in `targetH:C:T/H:C:T:LUN/block`.
     fn disks(&self, lun: Option<i32>) -> Disks {
         let session = format!("{SESSIONS}/session{}/device", self.id);
         let mut disks = Disks::new();
@@ -290,7 +291,7 @@ async fn create(record: &[&str], settings: &[Setting<'_>]) -> Result<(), InTreeE
     iscsiadm(record, &update).await.map(drop)
 }
 
-/// It fails for a record that does not exist, or that a session uses.
+/// Deletes a record. That fails for a record that does not exist, or that a session uses.
 async fn delete(record: &[&str]) {
     let _ = iscsiadm(record, &["-o", "delete"]).await;
 }

@@ -16,7 +16,7 @@ use super::InTreeError;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct InTreeVolume {
-    /// That of the PersistentVolume, or of an inline volume in its pod.
+    /// The name of the PersistentVolume, or of an inline volume in its pod.
     pub name: String,
     /// The name under which it is attached.
     pub handle: String,
@@ -85,7 +85,7 @@ impl InTreeVolume {
         })
     }
 
-    /// For a `local` volume whose path has turned out to be a disk.
+    /// Describes a `local` volume whose path has turned out to be a disk.
     pub(crate) fn local(name: &str, device: PathBuf, fs_type: Option<String>) -> Self {
         Self {
             name: name.to_owned(),

@@ -44,17 +44,17 @@ pub(super) enum Frame {
 pub(super) struct File {
     /// Empty for the root.
     pub name: Vec<u8>,
-    /// With the type.
+    /// The mode includes the file's type.
     pub mode: u32,
     pub owner: u32,
     pub group: u32,
     pub modified_s: i64,
     pub modified_ns: i64,
-    /// Of a regular file.
+    /// The size of a regular file.
     pub size: u64,
-    /// Of a device.
+    /// The number of a device.
     pub device: u64,
-    /// Of a symlink.
+    /// The target of a symlink.
     pub target: Vec<u8>,
     pub attributes: Vec<Attribute>,
 }

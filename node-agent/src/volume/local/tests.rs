@@ -10,7 +10,7 @@ use crate::limits::MOVED_DEPTH_MAX;
 
 const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
 
-/// With a file in each of these volumes.
+/// Makes a node with a file in each of these volumes.
 fn node(names: &[&str]) -> (tempfile::TempDir, LocalVolumes) {
     let dir = tempfile::tempdir().unwrap();
     for name in names {

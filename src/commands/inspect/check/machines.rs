@@ -108,7 +108,7 @@ async fn targets_of_server(
     Ok(targets)
 }
 
-/// With the node's name.
+/// Returns the node's name and the URL of its agent.
 pub fn agent_url(node: &Node) -> Option<(String, http::Uri)> {
     let NodeRow { name, address, .. } = NodeRow::of(node);
     let endpoints = node.status.as_ref()?.daemon_endpoints.as_ref()?;

@@ -32,7 +32,7 @@ const PACKET_BYTES: [usize; 10] = [
 const PACKET_BYTES_MAX: usize = 9216;
 /// The header of a handshake record of 16 KiB, which no probe fills.
 const RECORD_HEADER: [u8; 5] = [22, 3, 1, 0x40, 0];
-/// With the timestamp option.
+/// The size of the header with the timestamp option.
 const TCP_HEADER_BYTES: usize = 32;
 /// Below the time after which servers close a connection without a handshake.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -49,7 +49,8 @@ pub enum Path {
     BlackHole {
         passing_bytes: usize,
     },
-    /// With the seconds by which its clock is certainly ahead, or behind if negative.
+    /// The path is open. The number has the seconds by which the machine's clock is certainly
+    /// ahead, or behind if negative.
     Open {
         ahead_s: Result<i64>,
     },

@@ -55,7 +55,7 @@ pub fn untested(why: &anyhow::Error) -> Verdict {
     }
 }
 
-/// Of one machine: its entry in the summary, or its problem.
+/// The entry of one machine in the summary, or its problem.
 type Outcome = Result<String, Finding>;
 
 fn verdict(subject: &'static str, outcomes: impl Iterator<Item = Outcome>) -> Option<Verdict> {

@@ -157,7 +157,7 @@ async fn output(line: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
-/// Only names and states: a pod's arguments and variables may be secret.
+/// Lists only names and states: a pod's arguments and variables may be secret.
 async fn pods(server: &local::Server) -> Result<String> {
     let pods = Api::<Pod>::all(server.api().await?)
         .list(&ListParams::default().limit(PODS_MAX))

@@ -69,7 +69,7 @@ pub struct Quorum {
     pub leader: Option<String>,
     pub voters: usize,
     pub voters_up: usize,
-    /// Those of them that answer, but store no entries.
+    /// The number of voters that answer, but store no entries.
     #[serde(default)]
     pub voters_stalled: usize,
     /// Further servers that may fail.
@@ -87,7 +87,7 @@ pub struct Member {
     pub state: String,
     pub is_voter: bool,
     pub is_up: bool,
-    /// It answers, but stores no entries.
+    /// Whether the member answers, but stores no entries.
     #[serde(default)]
     pub is_stalled: bool,
     /// The others name it as their leader.
@@ -97,7 +97,7 @@ pub struct Member {
     pub silence: Option<Silence>,
     /// Log entries that it has not applied yet.
     pub lag: Option<u64>,
-    /// Its Raft term.
+    /// The member's Raft term.
     pub term: Option<u64>,
     pub release: Option<String>,
     pub data_format: Option<u16>,
@@ -112,7 +112,8 @@ pub struct NodeRow {
     pub name: String,
     pub address: Option<String>,
     pub is_ready: bool,
-    /// Those of `DiskPressure`, `MemoryPressure` and `PIDPressure` that it reports.
+    /// The conditions among `DiskPressure`, `MemoryPressure` and `PIDPressure` that the node
+    /// reports.
     pub pressures: Vec<String>,
     /// `None` for another kubelet than Kontiki's.
     pub release: Option<String>,
@@ -423,7 +424,8 @@ impl Report {
         )]);
     }
 
-    /// Those of `kontiki dev`. The usual remedies would act on this machine's real cluster.
+    /// Adds the faults that `kontiki dev` has injected. The usual remedies would act on this
+    /// machine's real cluster.
     pub fn add_injected_faults(&mut self, faults: &[String]) {
         if faults.is_empty() {
             return;

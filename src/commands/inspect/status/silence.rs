@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Silence {
-    /// Its machine says that nothing listens.
+    /// The server's machine says that nothing listens.
     Stopped,
-    /// It accepts a connection, and then says nothing.
+    /// The server accepts a connection, and then says nothing.
     Hung,
     /// One side finds the other's certificate expired, or not valid yet.
     Clock,
     /// What answers at its address is not this member, or does not know this machine.
     Foreign,
-    /// Its machine is off, or the network between here and there is broken.
+    /// The server's machine is off, or the network between here and there is broken.
     #[serde(other)]
     Unreachable,
 }
@@ -24,8 +24,8 @@ pub enum Silence {
 const RUNBOOK: &str = "if they are lost for good, follow the runbook \"Most servers are down\"";
 
 impl Silence {
-    /// Of a connection that was accepted and has then failed with this message. The HTTP client
-    /// buries rustls' error in I/O errors, whose sources skip it.
+    /// Classifies a connection that was accepted and has then failed with this message. The HTTP
+    /// client buries rustls' error in I/O errors, whose sources skip it.
     pub fn of_failure(message: &str) -> Self {
         let of_validity = ["not valid yet", "NotValidYet", "expired", "Expired"];
         if of_validity.iter().any(|words| message.contains(words)) {

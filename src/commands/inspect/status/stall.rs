@@ -19,9 +19,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 pub enum Stall {
     /// A write of its log has been waiting for this long.
     Disk(Duration),
-    /// It is behind the leader, and has received nothing for this long.
+    /// The member is behind the leader, and has received nothing for this long.
     Replication(Duration),
-    /// Its disk is older than what it has promised, so it does not vote.
+    /// The member's disk is older than what it has promised, so it does not vote.
     Rollback,
     /// Large messages of the leader do not reach it in time, so it could not carry the load.
     Link,
@@ -73,7 +73,8 @@ impl Stall {
 mod tests {
     use super::*;
 
-    /// Of a member at index 10, whose later answers are `later`, and then 10 again.
+    /// Judges the stall of a member at index 10, whose later answers are `later`, and then 10
+    /// again.
     async fn stall(disk_wait_s: u64, of_leader: Option<u64>, later: &[u64]) -> Option<Stall> {
         let overview = Overview {
             committed: LogIndex(10),

@@ -56,18 +56,18 @@ pub struct SurveyedMember {
     pub member: ListedMember,
     pub answer: Answer,
     pub stall: Option<Stall>,
-    /// From this machine; zero if it is unknown.
+    /// The round trip from this machine, or zero if it is unknown.
     pub round_trip: Duration,
 }
 
 #[derive(Clone, Debug)]
 pub enum Answer {
     Overview(Box<Overview>),
-    /// It runs, but its release has no overview.
+    /// The server runs, but its release has no overview.
     Older,
     /// At its address is a server of a later epoch of this cluster.
     Restored,
-    /// With the reason.
+    /// The server does not answer, for this reason.
     Silent(Silence, String),
 }
 
@@ -93,7 +93,7 @@ pub fn newest(members: &[SurveyedMember]) -> Option<&Overview> {
 }
 
 impl Access {
-    /// For a server with the certificates that it has issued itself.
+    /// Makes the access for a server with the certificates that it has issued itself.
     pub fn of(server: local::Server) -> Self {
         Self {
             server,
@@ -259,7 +259,7 @@ impl Access {
         })
     }
 
-    /// For the pages of a peer port.
+    /// Makes the settings for the pages of a peer port.
     pub async fn peer_config(&self, url: &str) -> Result<kube::Config> {
         let own = StoreFiles::in_folder(&self.server.data_dir.join("pki"));
         let file = |given: &Option<PathBuf>, own: &PathBuf| given.as_ref().unwrap_or(own).clone();
@@ -289,8 +289,8 @@ impl Access {
         }
     }
 
-    /// From the first API server that answers: that of this machine, or one beside a running
-    /// member. Their caches answer without quorum too.
+    /// Lists the nodes from the first API server that answers: that of this machine, or one beside
+    /// a running member. Their caches answer without quorum too.
     pub async fn nodes(&self, members: &[SurveyedMember]) -> Result<Vec<Node>, String> {
         let first = async {
             let own = self.server.api_config().await?;

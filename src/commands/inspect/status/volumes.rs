@@ -34,7 +34,7 @@ const SHOWN_MAX: usize = 10;
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Volumes {
-    /// By node, as `NAMESPACE/NAME`.
+    /// The claims of each node, as `NAMESPACE/NAME`.
     claims: BTreeMap<String, Vec<String>>,
     /// By claim, the node that its volume is moving to.
     moving: BTreeMap<String, String>,
@@ -111,7 +111,8 @@ async fn stored_everywhere_within(
 }
 
 impl Volumes {
-    /// Without the kept volumes of nodes that are not ready, or that the user may not ask.
+    /// Collects the volumes, without the kept volumes of nodes that are not ready, or that the user
+    /// may not ask.
     pub async fn survey(api: Option<kube::Config>) -> Option<Self> {
         let client = super::survey::client(api?).ok()?;
         let (mut volumes, mut nodes) = Self::in_use(&client).await.ok()?;

@@ -118,7 +118,7 @@ pub async fn run(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Those of an older release, and of `kontiki control`, have no mark.
+/// The certificates of an older release, and of `kontiki control`, have no mark.
 fn is_of_a_server(certificate: &Certificate, own: Option<&Certificate>) -> bool {
     matches!(certificate.mark, Some(Mark::Member(_)))
         || own.is_some_and(|own| own.id == certificate.id)

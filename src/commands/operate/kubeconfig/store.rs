@@ -44,7 +44,7 @@ impl Cluster {
         }
     }
 
-    /// Like [`Self::announce`], but fails if the user may mean kubectl's cluster instead.
+    /// Works like [`Self::announce`], but fails if the user may mean kubectl's cluster instead.
     pub fn check_intent(&self) -> Result<()> {
         if !self.is_remote() {
             return self.intent.check(&self.server);

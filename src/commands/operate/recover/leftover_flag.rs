@@ -20,7 +20,7 @@ const USED: &str = "force-new-cluster.used";
 /// A start that fails, such as over a port in use, does not use the flag up.
 const PENDING: &str = "force-new-cluster.pending";
 
-/// Before the member starts: turns the flag off if it has been used.
+/// Turns the flag off if it has been used. Call this before the member starts.
 pub fn force_only_once(values: &mut Values) -> Result<()> {
     let data_dir = Path::new(values.text("data-dir")).to_owned();
     kontiki_data_dir::format::check(&data_dir)?;

@@ -72,9 +72,9 @@ const OF_AGENT: &[&str] = &[
 
 #[derive(Debug, Default)]
 pub struct Contents {
-    /// To delete, in this order. Includes the volumes and the backups.
+    /// The paths to delete, in this order. They include the volumes and the backups.
     pub own: Vec<PathBuf>,
-    /// To remove afterwards, if they are empty.
+    /// The folders to remove afterwards, if they are empty.
     pub folders: Vec<PathBuf>,
     pub volumes: Vec<PathBuf>,
     pub backups: usize,

@@ -33,9 +33,9 @@ pub enum Role {
 
 pub enum Reply {
     Standing(Box<Standing>),
-    /// Its release has no `kontiki upgrade`.
+    /// The service's release has no `kontiki upgrade`.
     Older,
-    /// It is another kubelet than Kontiki's.
+    /// The node runs another kubelet than Kontiki's.
     Foreign,
 }
 
@@ -47,7 +47,7 @@ pub struct Plan {
 pub struct Machine {
     pub name: String,
     course: Course,
-    /// Those that do not run the new program yet, or run it on trial.
+    /// The services that do not run the new program yet, or run it on trial.
     pub services: Vec<Service>,
 }
 
@@ -65,7 +65,7 @@ pub enum Course {
     /// An interrupted command has left the new program on trial.
     Resume,
     Done,
-    /// With the reason.
+    /// The machine must be upgraded by hand, for this reason.
     ByHand(String),
 }
 

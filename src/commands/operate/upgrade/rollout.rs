@@ -24,7 +24,7 @@ const CUT_SHORT: &str = "the trial was cut short, as by a reboot";
 pub struct Rollout<'a> {
     pub cluster: &'a Cluster<'a>,
     pub package: &'a Package,
-    /// For each service to become healthy.
+    /// Each service gets this long to become healthy.
     pub timeout: Duration,
 }
 

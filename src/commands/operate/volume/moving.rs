@@ -35,7 +35,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const SILENCE_MAX: Duration = Duration::from_secs(40);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const LINE_BYTES_MAX: u64 = 1 << 20;
-/// For writes that meet those of the controller.
+/// The number of attempts for writes that meet those of the controller.
 const WRITE_ATTEMPTS: usize = 10;
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 

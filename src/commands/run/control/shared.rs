@@ -97,7 +97,7 @@ fn ipv4_network(text: &str) -> Result<Network, &'static str> {
 }
 
 impl Settings {
-    /// Those that are given.
+    /// Returns the flags that are given.
     pub fn flags(&self) -> Flags {
         let pool = self
             .load_balancer_pool

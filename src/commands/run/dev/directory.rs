@@ -12,7 +12,7 @@ use kontiki_store::member::member_file;
 
 use super::caller;
 
-/// Of the names of temporary directories.
+/// The start of the names of temporary directories.
 pub const TEMPORARY_PREFIX: &str = "kontiki-dev-";
 /// A file that marks the directory of a development cluster. Format 1 had none.
 const MARKER: &str = "kontiki-dev";

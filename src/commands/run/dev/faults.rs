@@ -39,7 +39,7 @@ pub struct Faults {
 /// Dropping it ends the faults.
 #[derive(Default)]
 struct Injected {
-    /// By their kind.
+    /// The faults of the network, by their kind.
     network: BTreeMap<&'static str, (Impairment, ImpairedNetwork)>,
     disk: Option<DiskStall>,
 }

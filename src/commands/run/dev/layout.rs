@@ -31,7 +31,7 @@ pub struct Layout {
     /// Where pods reach servers and agents. `None` without agents, which needs no root.
     address_for_pods: Option<IpAddr>,
     ingress: IngressPorts,
-    /// On a tmpfs.
+    /// This directory is on a tmpfs.
     run_dir: PathBuf,
     pub servers: Vec<Server>,
     pub agents: Vec<Agent>,

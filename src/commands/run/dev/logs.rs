@@ -65,7 +65,7 @@ pub fn run(Arguments { name, of, follow }: &Arguments) -> Result<()> {
     }
 }
 
-/// By the name of their process.
+/// Returns the log files, by the name of their process.
 fn files(dir: &Path) -> Result<BTreeMap<String, PathBuf>> {
     let entries = fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
     let named = entries.flatten().filter_map(|entry| {

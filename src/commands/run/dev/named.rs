@@ -20,7 +20,7 @@ use super::{caller, contexts, directory, load, rootless};
 const DEFAULT: &str = "default";
 /// Names the cluster for the commands that act on a running one.
 pub const VARIABLE: &str = kontiki_admin::kubeconfig::DEV_VARIABLE;
-/// In a cluster's directory: a link to the kubeconfig that has got its context.
+/// This link in a cluster's directory leads to the kubeconfig that has got the cluster's context.
 const USERS_KUBECONFIG: &str = "users-kubeconfig.link";
 
 #[derive(clap::Args, Clone, Debug)]

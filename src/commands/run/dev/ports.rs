@@ -23,7 +23,7 @@ const INGRESS_PORTS: [IngressPorts; 2] = [
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Ports {
     pub servers: Vec<ServerPorts>,
-    /// Of the proxy in front of several API servers.
+    /// The port of the proxy in front of several API servers.
     pub proxy: u16,
     pub view: u16,
     pub ingress: IngressPorts,
@@ -85,7 +85,7 @@ impl Ports {
         })
     }
 
-    /// Those that users connect to.
+    /// Returns the ports that users connect to.
     pub fn public(&self) -> impl Iterator<Item = u16> {
         let of_servers = self
             .servers

@@ -35,7 +35,7 @@ const LOOPBACK: u32 = 1;
 static IS_INSIDE: AtomicBool = AtomicBool::new(false);
 
 pub struct Rootless {
-    /// In the machine's network namespace.
+    /// The listeners are in the machine's network namespace.
     listeners: Vec<(TcpListener, Option<OnlyUser>)>,
     run_dir: PathBuf,
     way_out: Result<Uplink>,

@@ -46,9 +46,9 @@ pub struct Launch {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Mode {
     Foreground(Output),
-    /// For `start`: it outlives its parent.
+    /// The supervisor of `start` outlives its parent.
     Named(String),
-    /// For `run`: it ends with its parent.
+    /// The supervisor of `run` ends with its parent.
     OneCommand,
 }
 

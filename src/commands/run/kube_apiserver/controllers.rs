@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::commands::run::control::file;
 
-/// Also stands for the control loops of the API server itself, which have no names.
+/// This name also stands for the control loops of the API server itself, which have no names.
 const ALL: &str = "*";
 
 #[derive(clap::Args, Debug)]

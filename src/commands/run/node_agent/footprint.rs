@@ -74,7 +74,7 @@ impl Footprint {
         }
     }
 
-    /// That of an agent with default flags, for one that has left no record.
+    /// Returns the footprint of an agent with default flags, for an agent that has left no record.
     pub fn assumed(data_dir: &Path) -> Result<Self> {
         let usual_dir = Path::new(kontiki_admin::layout::AGENT_DIR);
         ensure!(
@@ -125,7 +125,7 @@ fn offline_config(node_name: &str, data_dir: &Path, run_dir: &Path) -> AgentConf
     AgentConfig::new(node_name, data_dir, run_dir, no_access())
 }
 
-/// For an agent that contacts no API server.
+/// Makes the access for an agent that contacts no API server.
 pub fn no_access() -> watch::Receiver<ClusterAccess> {
     let none = ClusterAccess {
         servers: Vec::new(),

@@ -9,7 +9,7 @@ use std::path::Path;
 use kontiki_control::join::client::API_PORT;
 use kontiki_data_dir::durable;
 
-/// In the data directory, for starts without `--join`.
+/// This file is in the data directory, for starts without `--join`.
 const FILE: &str = "join-url";
 
 pub struct Front(pub String);
@@ -46,7 +46,7 @@ impl Front {
     }
 }
 
-/// With the port, which a kubeconfig would take for 443.
+/// Returns the URL with the port, which a kubeconfig would take for 443.
 fn normal(url: &str) -> Option<String> {
     let url = url
         .trim()

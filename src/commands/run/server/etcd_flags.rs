@@ -5,7 +5,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, Error, FromArgMatches};
 use kontiki_store::config::flags::{Class, Flag, Group, Kind, TABLE};
 use kontiki_store::config::values::{self, Origin, Values};
 
-/// Those that `--help` shows, and not only `--help-all`.
+/// The flags that `--help` shows, and not only `--help-all`.
 const COMMON: [&str; 3] = ["name", "data-dir", "log-level"];
 
 /// The etcd flags on the command line.
@@ -40,7 +40,7 @@ impl FromArgMatches for Flags {
     }
 }
 
-/// Without `--version`, which clap provides.
+/// Lists the flags without `--version`, which clap provides.
 fn accepted() -> impl Iterator<Item = &'static Flag> {
     TABLE.iter().filter(|flag| {
         !matches!(flag.class, Class::Silent | Class::FileOnly) && flag.name != "version"

@@ -11,7 +11,8 @@ use kontiki_admin::local;
 use kontiki_backup;
 use kontiki_data_dir::{durable, identity};
 
-/// In the data directory of the server that has founded its cluster: its `--initial-cluster-token`.
+/// This file is in the data directory of the server that has founded its cluster. It has that
+/// server's `--initial-cluster-token`.
 pub const TOKEN_FILE: &str = "cluster-token";
 
 /// What a server writes only after its member has started. Keys prove nothing: they may be copied
@@ -27,8 +28,8 @@ const MOUNT_MARK: &str =
 While this file exists, a missing disk does not look like a first start. `kontiki reset` removes it.
 ";
 
-/// For a server without a log that is not about to join: fails if the machine has been in a
-/// cluster.
+/// Fails if the machine has been in a cluster. This is for a server without a log that is not about
+/// to join.
 pub fn ensure_first_start(data_dir: &Path, member_name: &str) -> Result<()> {
     // They outlive `kontiki reset --server`, and a disk that holds the whole server.
     let credentials =
@@ -98,7 +99,8 @@ pub fn mark_mounts(data_dir: &Path) {
     }
 }
 
-/// Beside the directory, where it is seen while nothing is mounted.
+/// Returns the path of the mark. It lies beside the directory, where it is seen while nothing is
+/// mounted.
 pub fn mount_mark(dir: &Path) -> PathBuf {
     dir.with_added_extension("mounted")
 }

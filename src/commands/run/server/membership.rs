@@ -26,7 +26,7 @@ use crate::commands::run::joining::{Join, retry};
 
 pub struct Joining<'a> {
     pub join: &'a Join,
-    /// Those that are given, and must not contradict the cluster's.
+    /// The flags that are given. They must not contradict the cluster's.
     pub settings: Flags,
 }
 
@@ -180,7 +180,7 @@ fn refuse_other_cluster(join: &Join, data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Also creates the data directory.
+/// This also creates the data directory.
 fn link_wal_dir(values: &Values, data_dir: &Path) -> std::io::Result<()> {
     durable::create_dir(data_dir)?;
     let link = data_dir.join(WAL_LINK);

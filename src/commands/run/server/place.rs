@@ -55,7 +55,7 @@ pub struct AdvertisedAddress {
 }
 
 impl AdvertisedAddress {
-    /// Also arranges for a restart when the address changes.
+    /// Finds the address, and arranges for a restart when it changes.
     pub fn find(
         flags: &Flags,
         join_url: Option<&str>,

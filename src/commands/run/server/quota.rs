@@ -87,7 +87,7 @@ impl Compactor {
     }
 }
 
-/// Also those of other members, which may be down or removed.
+/// Disarms the alarms, also those of other members, which may be down or removed.
 async fn disarm(member: &Member, alarms: Vec<pb::AlarmMember>) {
     for pb::AlarmMember { member_id, alarm } in alarms {
         let request = pb::AlarmRequest {

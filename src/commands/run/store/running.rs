@@ -31,7 +31,7 @@ pub struct Running {
     name: String,
     serving: Vec<tokio::task::JoinHandle<()>>,
     stop: Shutdown,
-    /// They outlive the connections, because a cancelled call may still be cleaning up.
+    /// The threads outlive the connections, because a cancelled call may still be cleaning up.
     _threads: IoThreads,
 }
 

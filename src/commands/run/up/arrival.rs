@@ -15,7 +15,7 @@ use crate::commands::run::node_agent;
 use crate::commands::run::welcome::{Invitation, Welcome};
 use crate::process::notify::State;
 
-/// From the server's start. A node that takes longer is reported as not ready.
+/// This time counts from the server's start. A node that takes longer is reported as not ready.
 const NODE_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After [`NODE_TIMEOUT`], the node may stay away for good.

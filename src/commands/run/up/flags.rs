@@ -12,7 +12,7 @@ use kontiki_control::join::client::API_PORT;
 
 use crate::commands::run::{node_agent, server};
 
-/// Those that `--help` shows, and not only `--help-all`.
+/// The flags that `--help` shows, and not only `--help-all`.
 const COMMON: [&str; 18] = [
     "join",
     "token",
@@ -53,7 +53,7 @@ pub struct Arguments {
     pub(super) kubeconfig: Option<PathBuf>,
     /// For the server.
     pub(super) token: Option<OsString>,
-    /// Of the API server, from this machine.
+    /// The URL of the API server, from this machine.
     pub(super) local_url: String,
     pub(super) server: Vec<OsString>,
     pub(super) agent: Vec<OsString>,

@@ -32,7 +32,7 @@ pub(super) struct Accounted<S> {
 const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
 
 type Refusal = axum::body::Body;
-/// Its error is boxed, so that the lack of memory can be one.
+/// The body's error is boxed, so that it can also be the lack of memory.
 type Answer<B> = ResponseBody<MapErr<B, fn(<B as Body>::Error) -> BoxError>>;
 
 /// What a call speaks, which decides how it is refused or ended.

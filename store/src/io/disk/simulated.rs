@@ -20,7 +20,7 @@ mod journal;
 
 /// Much smaller than a real sector, so that small frames are torn too.
 const SECTOR: usize = 32;
-/// Of an operation that only touches the page cache.
+/// The duration of an operation that only touches the page cache.
 const CALL_TIME: Duration = Duration::from_micros(5);
 
 #[derive(Default)]

@@ -41,7 +41,7 @@ const OTHER_PATHS: &[&str] = &["/", "/metrics", "/version", "/health", "/view.js
 pub struct Cluster {
     dev: Dev,
     store: store::StoreCluster,
-    /// By name.
+    /// The process IDs, by name.
     pub processes: BTreeMap<&'static str, u32>,
     pub ports: Vec<Port>,
 }

@@ -29,7 +29,7 @@ use crate::{BoxError, Connection, Ending, Gate, Permit, RequestBody, ResponseBod
 
 const BUDGET: usize = 16 << 20;
 const MESSAGE: usize = 1 << 20;
-/// So many messages exceed the budget.
+/// This many messages exceed the budget.
 const CROWD: usize = 24;
 const DEADLINE: Duration = Duration::from_secs(600);
 /// Lets all tasks run until they wait.

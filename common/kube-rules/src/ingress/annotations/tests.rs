@@ -3,7 +3,7 @@ use serde_json::json;
 use super::*;
 use crate::ingress::{Settings, Verdict, annotation_warnings};
 
-/// In the namespace `shop`, with one path of one host.
+/// Makes an Ingress in the namespace `shop`, with one path of one host.
 pub(in crate::ingress) fn ingress(annotations: &[(&str, &str)]) -> Ingress {
     let annotations =
         BTreeMap::from_iter(annotations.iter().map(|(name, value)| (key(name), *value)));

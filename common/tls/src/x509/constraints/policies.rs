@@ -17,7 +17,7 @@ type Policy<'a> = &'a [u8];
 #[derive(Debug, Default)]
 pub(crate) struct Policies<'a> {
     asserted: BTreeSet<Policy<'a>>,
-    /// From the issuer's policy to the subject's.
+    /// Each mapping leads from the issuer's policy to the subject's.
     mappings: Vec<(Policy<'a>, Policy<'a>)>,
     require_explicit: Option<usize>,
     inhibit_mapping: Option<usize>,

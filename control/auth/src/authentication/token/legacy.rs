@@ -70,8 +70,8 @@ pub(crate) fn identifies(uid: &str, object: &Value) -> bool {
             .is_none_or(str::is_empty)
 }
 
-/// For a Secret whose `token` a rotation replaces: like any other, the old one stays valid until
-/// its key is retired.
+/// Keeps the old `token` of a Secret valid when a rotation replaces it. Like any other token, it is
+/// valid until its key is retired.
 pub fn keep_valid(secret: &mut Value, token: &str) {
     if jwt::unverified_claims(token).is_some_and(|payload| is_legacy(&payload)) {
         secret["metadata"]["annotations"][FORMER_TOKEN] = digest(token.as_bytes()).into();

@@ -47,7 +47,7 @@ pub trait BoundPods {
     }
 }
 
-/// For users that are not nodes.
+/// A source without pods, for users that are not nodes.
 pub struct NoPods;
 
 impl BoundPods for NoPods {

@@ -48,7 +48,7 @@ impl ClusterPki {
         })
     }
 
-    /// Like [`Self::issue_node`], for the key of a signing request.
+    /// Works like [`Self::issue_node`], for the key of a signing request.
     pub fn grant_node(
         &self,
         node_name: &str,

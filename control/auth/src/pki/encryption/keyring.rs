@@ -104,7 +104,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// As an EncryptionConfiguration.
+    /// Writes the keyring as an EncryptionConfiguration.
     pub fn text(&self) -> String {
         let entry = |provider: &Provider| match provider {
             Some(key) => {

@@ -9,7 +9,7 @@ fn set(kind: &str, replicas: i64, spec: Value) -> Value {
     json!({"kind": kind, "metadata": {"name": "owner", "namespace": "a"}, "spec": spec})
 }
 
-/// It requests half a node.
+/// Makes a replica that requests half a node.
 fn replica(name: &str, change: Value) -> Value {
     let mut replica = pod(json!({
         "metadata": {"name": name, "labels": {"app": "web"}, "ownerReferences": owner("ReplicaSet")},

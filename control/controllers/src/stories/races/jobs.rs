@@ -28,7 +28,7 @@ enum Verdict {
     FailsAfterTermination,
 }
 
-/// By the write that records it.
+/// Reads a Job's verdict by the write that records it.
 fn verdict(id: &Id, run: &Trace) -> Option<Verdict> {
     let has = |job: &Value, type_: &str| {
         let mut conditions = Job::of(job).status().conditions().iter();

@@ -18,7 +18,7 @@ use crate::admission::View;
 #[derive(Clone, Copy)]
 pub struct BoundPolicy<'a> {
     pub policy: &'a Value,
-    /// Those of the policy.
+    /// The programs of the policy.
     pub programs: &'a Programs,
     pub binding: &'a Value,
     pub view: &'a dyn View,

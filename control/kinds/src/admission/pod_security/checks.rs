@@ -31,7 +31,7 @@ pub(super) struct Subject<'a> {
 
 type Check = fn(Subject<'_>) -> Option<Violation>;
 
-/// With the version in which `restricted` replaces each by a stricter one.
+/// The checks, each with the version in which `restricted` replaces each by a stricter one.
 const BASELINE: [(Check, Option<u32>); 12] = [
     (baseline::app_armor, None),
     (baseline::capabilities, Some(22)),

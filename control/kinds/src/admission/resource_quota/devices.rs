@@ -32,7 +32,7 @@ const CLASSES: (&str, &str) = ("resource.k8s.io", "deviceclasses");
 /// What [`check`] decides on.
 pub const READS: &[(&str, &str)] = &[PODS, CLAIMS, CLASSES];
 
-/// After the name of a class: its devices in all claims.
+/// This suffix after the name of a class stands for the class's devices in all claims.
 const BY_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
 /// The same for the claims that stand for requests of pods. No quota can name it.
 const FOR_PODS: &str = " for pods";

@@ -84,7 +84,7 @@ impl Totals {
 
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// By name.
+    /// The usage of each object, by name.
     objects: HashMap<Box<str>, Arc<Usage>>,
     /// The replicas of a workload share one.
     distinct: HashSet<Arc<Usage>>,

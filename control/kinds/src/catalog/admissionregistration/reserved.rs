@@ -15,7 +15,7 @@ const REVIEWS: [(&str, &str); 6] = [
     ("authorization.k8s.io", "subjectaccessreviews"),
 ];
 
-/// For a new object. One that exists may keep its name.
+/// Checks the name of a new object. An existing object may keep its name.
 pub(super) fn name_errors(object: &Value) -> Vec<FieldError> {
     let name = typed::metadata(object).name();
     if !name.ends_with(STATIC_SUFFIX) {

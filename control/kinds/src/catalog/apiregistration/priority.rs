@@ -15,7 +15,7 @@ pub struct Priority {
 }
 
 impl Priority {
-    /// From the `spec` of an APIService.
+    /// Reads the priority from the `spec` of an APIService.
     pub fn of_spec(spec: &Value) -> Self {
         let spec = apiregistration_v1::APIServiceSpec::of(spec);
         Self {
@@ -24,8 +24,8 @@ impl Priority {
         }
     }
 
-    /// Of a group-version that this server serves. Upstream's values, because other APIServices are
-    /// placed by them.
+    /// Returns the priority of a group-version that this server serves. The values are upstream's,
+    /// because other APIServices are placed by them.
     pub fn of_local(group: &str, version: &str) -> Self {
         let (group, version) = match group {
             "" => (18_000, 1),

@@ -433,7 +433,7 @@ pub(crate) mod tests {
     use crate::catalog::testing::{context, invalid, lines, object, row};
 
     const GROUP: &str = "certificates.k8s.io";
-    /// For `/O=system:masters/CN=eve`, with an Ed25519 key.
+    /// A request for `/O=system:masters/CN=eve`, with an Ed25519 key.
     pub(crate) const REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlHbU1Gb0NBUUF3SnpFWE1CVUdBMVVFQ2d3T2MzbHpkR1Z0T20xaGMzUmxjbk14RERBS0JnTlZCQU1NQTJWMgpaVEFxTUFVR0F5dGxjQU1oQUI3ZXZQaXJLQjdaaStKaXBYelpUVGo0NWxuOStWTnlhVW1kVlBNR3JkMjZvQUF3CkJRWURLMlZ3QTBFQW9ma0didSs5bHk5MWFCU0pEUkdjTG14UlJiSzdhTDNidzJEWGFIUnJWckg0WDBrZTJyTnUKTy9aenJXZXljck1nREVGdm5oYzN0OU9xWnc2RTh3VnlCZz09Ci0tLS0tRU5EIENFUlRJRklDQVRFIFJFUVVFU1QtLS0tLQo=";
 
     fn with(conditions: &str) -> Value {

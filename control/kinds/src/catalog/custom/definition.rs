@@ -14,7 +14,7 @@ use crate::catalog::{Kind, Strategy, Subresource, group_version};
 #[derive(Debug)]
 pub(super) struct Definition {
     pub(super) revision: i64,
-    /// Without the versions, which may have megabytes.
+    /// The definition without the versions, which may have megabytes.
     pub(super) head: Value,
     /// The served kinds; none before the names are accepted.
     pub(super) kinds: Vec<Arc<Kind>>,

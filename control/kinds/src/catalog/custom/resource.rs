@@ -22,7 +22,7 @@ use crate::catalog::{
 pub struct CustomResource {
     /// `test.io/v1`.
     api_version: String,
-    /// That of stored objects.
+    /// The API version of stored objects.
     stored_api_version: String,
     version: String,
     list_kind: String,
@@ -44,7 +44,7 @@ struct Compiled {
     cells: Columns,
     /// Paths of the selectable fields: `.spec.color`.
     selectable: Vec<String>,
-    /// Of a deprecated version; empty for the usual warning.
+    /// The warning of a deprecated version. It is empty for the usual warning.
     deprecation: Option<String>,
     /// The best version that is newer, served and not deprecated.
     successor: Option<String>,
@@ -223,7 +223,7 @@ impl CustomResource {
         structural::validate_further(errors, object, schema, rules, scale.as_ref(), old)
     }
 
-    /// Like [`Self::validate_all`], for an update that changes nothing but the status.
+    /// Works like [`Self::validate_all`], for an update that changes nothing but the status.
     pub(crate) fn validate_status(
         &self,
         errors: Vec<FieldError>,
@@ -414,7 +414,7 @@ impl Strategy for CustomResource {
 mod tests {
     use super::*;
 
-    /// Of a definition whose storage version `v1` lacks the field `color` of `v2`.
+    /// Makes a version of a definition whose storage version `v1` lacks the field `color` of `v2`.
     fn widgets(version: &str) -> CustomResource {
         let with = |name: &str, properties: Value| json!({"name": name, "schema": {"openAPIV3Schema": {"type": "object", "properties": properties}}});
         let versions = [

@@ -13,7 +13,7 @@ use serde_json::Value;
 pub(super) struct Schemas {
     /// The CustomResourceDefinition as JSON.
     definition: Bytes,
-    /// In the order of `spec.versions`.
+    /// The schemas are in the order of `spec.versions`.
     by_api_version: Vec<(String, OnceLock<Arc<Schema>>)>,
 }
 

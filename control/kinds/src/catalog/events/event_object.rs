@@ -164,7 +164,7 @@ impl Strategy for EventObject {
         core::event_object::EventObject.cells(&Self::stored(object), now)
     }
 
-    /// By the names of both versions.
+    /// Returns the fields by the names of both versions.
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         let mut fields = core::event_object::EventObject.selectable_fields(&Self::stored(object));
         let renamed = |(name, value): &(Cow<'static, str>, String)| match name

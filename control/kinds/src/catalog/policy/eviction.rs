@@ -14,9 +14,9 @@ const DISRUPTED_PODS_MAX: usize = 2000;
 /// How a pod may be evicted.
 #[derive(Debug, PartialEq)]
 pub enum Eviction<'a> {
-    /// Without a budget.
+    /// The pod may be evicted without a budget.
     Free,
-    /// Without a budget, as long as the pod does not change.
+    /// The pod may be evicted without a budget, as long as it does not change.
     IfUnchanged { budget: Option<&'a Value> },
     /// [`spend`] has to accept it.
     Budgeted(&'a Value),

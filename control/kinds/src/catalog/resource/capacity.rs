@@ -10,7 +10,8 @@ use super::fields::{self, Errors};
 const VALID_AMOUNTS_MAX: usize = 10;
 const NANOS_PER_MILLI: i128 = 1_000_000;
 
-/// Of a device that allows multiple allocations. `path` is the policy's.
+/// Validates the request policy of a device that allows multiple allocations. `path` is the
+/// policy's.
 pub(super) fn request_policy(
     capacity: resource_v1::DeviceCapacity<'_>,
     path: &str,

@@ -11,7 +11,7 @@ use super::fields::{self, Errors};
 use crate::catalog::checks;
 use crate::catalog::core::pod::validate::node_selector;
 
-/// With the capacities.
+/// A device may have this many attributes and capacities together.
 const DEVICE_ATTRIBUTES_MAX: usize = 32;
 const ATTRIBUTE_VALUE_SIZE_MAX: usize = 64;
 const DEVICE_TAINTS_MAX: usize = 16;
@@ -122,7 +122,7 @@ pub(super) fn not_exactly_one(given: &[&str], path: &str, detail: &str) -> Field
     FieldError::invalid(path, &json!(shown), &detail)
 }
 
-/// Those that the set at `path` has, or that a device takes from it.
+/// Validates the counters that the set at `path` has, or that a device takes from it.
 pub(super) fn counters(
     counters: Entries<'_, resource_v1::Counter<'_>>,
     path: &str,

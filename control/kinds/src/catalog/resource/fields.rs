@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::catalog::{checks, field_rules};
 
-/// Of a class or a claim.
+/// The most configurations of a class or a claim.
 pub(super) const DRIVER_CONFIGS_MAX: usize = 32;
 const SELECTORS_MAX: usize = 32;
 const EXPRESSION_SIZE_MAX: usize = 10 << 10;
@@ -173,7 +173,7 @@ pub(super) fn taint(taint: resource_v1::DeviceTaint<'_>, path: &str, errors: &mu
     field_rules::enumerated(taint.effect(), &EFFECTS, format!("{path}.effect"), errors);
 }
 
-/// Those of the request or result at `path`.
+/// Validates the tolerations of the request or result at `path`.
 pub(super) fn tolerations(
     tolerations: Items<'_, resource_v1::DeviceToleration<'_>>,
     path: &str,

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-/// Not `rand`, whose sequences may change, and the recorded answers with them.
+/// This is not `rand`, whose sequences may change, and the recorded answers with them.
 pub(super) struct Dice(pub u64);
 
 impl Dice {

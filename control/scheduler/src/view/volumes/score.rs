@@ -8,7 +8,7 @@ use kontiki_informers::{capacity, volumes};
 
 use super::{PodVolumes, Source, Storage};
 
-/// Of one storage class on one node. Sums of sizes that users choose need the wide type.
+/// The usage of one storage class on one node. Sums of sizes that users choose need the wide type.
 #[derive(Default)]
 struct Usage {
     requested_bytes: i128,

@@ -36,7 +36,7 @@ impl Error {
 }
 
 impl Default for Budget {
-    /// For all rules of a custom resource, or all validations of a policy.
+    /// Returns the budget for all rules of a custom resource, or all validations of a policy.
     fn default() -> Self {
         Self::new(limits::CEL_COST_MAX)
     }

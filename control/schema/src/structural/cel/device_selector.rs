@@ -26,7 +26,7 @@ pub struct Device<'v> {
     pub driver: &'v str,
     pub allows_multiple_allocations: bool,
     pub attributes: Vec<(&'v str, Attribute<'v>)>,
-    /// In nano-units.
+    /// The capacities are in nano-units.
     pub capacity: Vec<(&'v str, i128)>,
 }
 

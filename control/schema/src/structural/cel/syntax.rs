@@ -49,7 +49,7 @@ pub(super) enum Expr {
     /// `Object.spec{replicas: 3}`, which only mutations have.
     Object {
         type_: String,
-        /// As those of a map. The keys are the names of fields, as literals.
+        /// The entries are like those of a map. The keys are the names of fields, as literals.
         entries: Vec<(Node, Node, bool)>,
     },
     Macro {

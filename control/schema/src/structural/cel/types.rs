@@ -9,7 +9,7 @@ use crate::structural::{Schema, Type as SchemaType};
 /// A type. `'s` is the schema of the custom resource that an expression reads.
 #[derive(Clone, Debug)]
 pub enum Type<'s> {
-    /// Only known when the expression runs.
+    /// The type is only known when the expression runs.
     Dyn,
     Null,
     Bool,
@@ -43,7 +43,7 @@ pub struct Object<'s> {
 }
 
 impl<'s> Type<'s> {
-    /// Of the variable [`authorizer`](super::Value::authorizer).
+    /// The type of the variable [`authorizer`](super::Value::authorizer).
     pub const AUTHORIZER: Self = Self::Kubernetes("authorizer");
 
     /// The type of a value; `None` if expressions cannot use it, because it is not specified.
@@ -100,7 +100,7 @@ impl<'s> Type<'s> {
     }
 }
 
-/// As in error messages.
+/// Formats the type as in error messages.
 impl fmt::Display for Type<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

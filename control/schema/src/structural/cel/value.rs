@@ -28,7 +28,7 @@ pub enum Value<'v> {
     Double(f64),
     String(Text<'v>),
     Bytes(Rc<[u8]>),
-    /// In nanoseconds, like Go's.
+    /// A duration in nanoseconds, like Go's.
     Duration(i64),
     Timestamp(Timestamp),
     List(List<'v>),
@@ -36,7 +36,7 @@ pub enum Value<'v> {
     Optional(Option<Rc<Value<'v>>>),
     /// The name of a type.
     Type(&'static str),
-    /// In nano-units.
+    /// A quantity in nano-units.
     Quantity(i128),
     Ip(IpAddr),
     Cidr(IpAddr, u8),

@@ -16,7 +16,8 @@ pub enum Approval {
 }
 
 impl Approval {
-    /// With a message that explains it. `None` for a group that needs no approval.
+    /// Returns the approval of a definition with a message that explains it, or `None` for a group
+    /// that needs no approval.
     pub fn of(definition: Definition<'_>) -> Option<(Self, String)> {
         let group = definition.spec().group();
         let is_protected = ["k8s.io", "kubernetes.io"].iter().any(|domain| {

@@ -49,7 +49,8 @@ pub(super) fn check_required(names: Names<'_>, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Also checks `status.acceptedNames`, where all names may be absent.
+/// Checks the names of a definition. It also serves for `status.acceptedNames`, where all names may
+/// be absent.
 pub(super) fn check(names: Names<'_>, path: &str, errors: &mut Vec<FieldError>) {
     let mut check = |field: &str, name: &str| {
         let why = if matches!(field, "kind" | "listKind") {

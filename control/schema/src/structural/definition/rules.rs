@@ -65,7 +65,7 @@ struct Context<'p> {
 
 struct Walk<'e> {
     errors: &'e mut Vec<FieldError>,
-    /// Of each expression, with its field.
+    /// The cost of each expression, with its field.
     costs: Vec<(String, u64)>,
 }
 

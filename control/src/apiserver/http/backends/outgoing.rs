@@ -153,8 +153,8 @@ impl Destination {
     }
 }
 
-/// Without empty and dot segments, as client-go sends a path. Go's servers would answer with a
-/// redirect, and envtest begins the path of each webhook with two slashes.
+/// Returns the path without empty and dot segments, as client-go sends a path. Go's servers would
+/// answer with a redirect, and envtest begins the path of each webhook with two slashes.
 fn normalized(path: &str) -> String {
     let mut segments = Vec::new();
     for segment in path.split('/') {

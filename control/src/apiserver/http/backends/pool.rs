@@ -34,7 +34,7 @@ pub(crate) struct Trust {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Remote {
     pub trust: Trust,
-    /// Of the URL.
+    /// The authority of the URL.
     pub authority: String,
     /// `None` unless the URL names a Service.
     pub backend: Option<Backend>,

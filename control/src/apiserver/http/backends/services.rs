@@ -26,7 +26,7 @@ pub(crate) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// What listens on a port of a Service.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Server {
-    /// By name, in the namespace of the Service.
+    /// A pod, by name, in the namespace of the Service.
     Pod(String),
     /// A DNS name or an address.
     Host(String),

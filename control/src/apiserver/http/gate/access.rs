@@ -26,7 +26,7 @@ use crate::apiserver::watch_cache::WatchCache;
 use crate::clock;
 use crate::join::client::messages::PATH_PREFIX;
 
-/// For a user whose token is bound to no object.
+/// Makes the credentials for a user whose token is bound to no object.
 pub(super) fn with_credentials(user: User) -> (User, Credentials) {
     let credentials = Credentials {
         name: user.name.clone(),
@@ -165,7 +165,7 @@ impl Gate {
         Ok(self.cached_user(credentials))
     }
 
-    /// Like [`Self::user_of`], but only checks the current state of the caches.
+    /// Works like [`Self::user_of`], but only checks the current state of the caches.
     pub(crate) fn cached_user(&self, credentials: &Credentials) -> Option<User> {
         credentials.user(clock::unix_s(), |resource, namespace, name| {
             let cache = self.api.cache(core_kind(resource));

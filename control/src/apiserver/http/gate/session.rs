@@ -31,7 +31,8 @@ pub(crate) struct Session {
     gate: Arc<Gate>,
     token: Token,
     is_watch: bool,
-    /// Only of a watch, which its client resumes with a fresh token. A shell cannot be resumed.
+    /// Only a watch expires, because its client resumes it with a fresh token. A shell cannot be
+    /// resumed.
     expires_s: Option<u64>,
 }
 
@@ -41,7 +42,7 @@ enum Token {
         id: String,
         secret: String,
     },
-    /// Of a provider or a webhook, which do not tell when they revoke it.
+    /// The token is of a provider or a webhook, which do not tell when they revoke it.
     Foreign,
 }
 

@@ -83,7 +83,8 @@ impl Monitoring {
         }
     }
 
-    /// So that alerts about nodes need neither kube-state-metrics nor a scrape of each node.
+    /// Writes the metrics of nodes, so that alerts about them need neither kube-state-metrics nor a
+    /// scrape of each node.
     fn write_nodes(&self, page: &mut Page) {
         let nodes = self.api.cache(core_kind("nodes")).all();
         page.family(

@@ -392,7 +392,7 @@ fn main_write(
     }
 }
 
-/// Without a name, that of the collection.
+/// Returns the path of an object or, without a name, of its collection.
 fn path(kind: &Kind, namespace: &str, name: &str) -> String {
     let segment = |text| format!("/{}", utf8_percent_encode(text, NON_ALPHANUMERIC));
     let root = if kind.group.is_empty() { "api" } else { "apis" };

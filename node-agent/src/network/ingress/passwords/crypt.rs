@@ -79,12 +79,12 @@ fn repeat(bytes: &[u8], length: usize) -> Vec<u8> {
     bytes.iter().copied().cycle().take(length).collect()
 }
 
-/// From the lowest up to the highest that is set.
+/// Returns the bits of a number, from the lowest up to the highest that is set.
 fn bits(number: usize) -> impl Iterator<Item = bool> {
     (0..usize::BITS - number.leading_zeros()).map(move |bit| (number >> bit) & 1 == 1)
 }
 
-/// Like base64, but with the lowest six bits of each group first.
+/// Encodes a digest like base64, but with the lowest six bits of each group first.
 fn encode(digest: &[u8], order: &[usize]) -> Vec<u8> {
     let groups = order.chunks(3).flat_map(|group| {
         let value = group

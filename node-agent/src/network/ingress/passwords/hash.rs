@@ -24,12 +24,12 @@ pub(crate) struct Hash {
 enum Scheme {
     Plain,
     Sha1,
-    /// With its prefix, which is part of the digest.
+    /// The hash has this prefix, which is part of the digest.
     Md5(&'static str),
-    /// With their rounds.
+    /// The hash has this many rounds.
     Sha256(u32),
     Sha512(u32),
-    /// With the whole hash.
+    /// The text is the whole hash.
     Bcrypt(String),
 }
 

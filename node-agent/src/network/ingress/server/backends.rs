@@ -30,7 +30,7 @@ pub(super) struct Backends {
 
 #[derive(Debug)]
 pub(super) struct Destination {
-    /// In the order in which they are tried.
+    /// The addresses are in the order in which they are tried.
     pub addresses: Vec<SocketAddr>,
     pub link: Link,
     pub is_outside: bool,

@@ -9,7 +9,7 @@ pub(crate) struct Connections {
     pub tasks: TaskTracker,
     /// Closes each connection as soon as it has no request.
     pub draining: CancellationToken,
-    /// Also ends requests and WebSockets.
+    /// This token also ends requests and WebSockets.
     pub(super) closing: CancellationToken,
 }
 

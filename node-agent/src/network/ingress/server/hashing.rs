@@ -19,7 +19,7 @@ pub(super) struct Hashing {
     turns: Mutex<HashMap<String, Arc<Semaphore>>>,
     /// With the hash in the key, a changed Secret needs no invalidation.
     correct: Mutex<HashSet<(Hash, [u8; 32])>>,
-    /// For the digests of remembered passwords.
+    /// The salt for the digests of remembered passwords.
     salt: [u8; 32],
 }
 

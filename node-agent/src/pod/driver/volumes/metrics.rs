@@ -105,8 +105,8 @@ pub(crate) async fn write(page: &mut Page, files: &Files, pods: Vec<Pod>) {
     }
 }
 
-/// By namespace and name of the claim. Empty if a mount hangs, which must not hold up other
-/// metrics.
+/// Returns the statistics by namespace and name of the claim. The map is empty if a mount hangs,
+/// which must not hold up other metrics.
 pub(crate) async fn claim_stats(
     files: &Files,
     pods: Vec<Pod>,

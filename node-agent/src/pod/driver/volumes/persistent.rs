@@ -81,7 +81,7 @@ pub(super) async fn bound(
     })
 }
 
-/// For a volume that lies outside the pod's directory: whether it is read-only.
+/// Returns whether a volume is read-only, if it lies outside the pod's directory.
 pub(super) fn linked(pod: &Pod, volume: &Volume) -> Option<bool> {
     let inline = volume
         .csi

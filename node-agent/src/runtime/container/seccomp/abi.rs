@@ -3,7 +3,7 @@
 
 /// One numbering of the system calls.
 pub(super) struct Abi {
-    /// As in `architectures` of an OCI profile.
+    /// The name is as in `architectures` of an OCI profile.
     pub(super) name: &'static str,
     /// The `AUDIT_ARCH_…` value that a filter sees.
     pub(super) audit_arch: u32,

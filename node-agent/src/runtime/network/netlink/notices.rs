@@ -15,7 +15,7 @@ use crate::runtime::sys;
 /// only process IDs, which are smaller, and negative numbers.
 const AGENT_PORTS: u32 = 0x4b54_0000;
 const UPPER_HALF: u32 = 0xffff_0000;
-/// Of `nlmsg_pid` in a message's header.
+/// The offset of `nlmsg_pid` in a message's header.
 const PORT_OFFSET: u32 = 12;
 
 /// Gives a socket a port ID by which [`Notices::of_rules`] recognises its changes.
@@ -29,7 +29,7 @@ pub(crate) fn bind_as_agent(socket: &OwnedFd) -> io::Result<()> {
 
 #[derive(Debug)]
 pub(crate) struct Notices {
-    /// Its `recv` works for any socket with datagrams.
+    /// The `recv` of this type works for any socket with datagrams.
     socket: UdpSocket,
     buffer: Vec<u8>,
 }

@@ -22,7 +22,7 @@ impl Gated {
         Self::in_shell(COMMAND, program, arguments)
     }
 
-    /// For a program that is to run until this is dropped.
+    /// Starts a program that is to run until the result is dropped.
     pub fn spawn_service(program: &'static str, arguments: &[String]) -> Result<Self> {
         Self::in_shell(SERVICE, program, arguments)
     }

@@ -18,7 +18,7 @@ const SWITCHES: [(&str, &str, &str); 3] = [
     ("user.max_user_namespaces", "0", "15000"),
 ];
 
-/// Also enters the `further` namespaces. This process must have only one thread.
+/// This also enters the `further` namespaces. This process must have only one thread.
 pub fn enter(further: UnshareFlags) -> Result<()> {
     let uid = rustix::process::geteuid().as_raw();
     let gid = rustix::process::getegid().as_raw();

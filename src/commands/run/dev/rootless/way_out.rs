@@ -13,10 +13,10 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// Where both relay DNS to the machine's resolver, which may be on loopback.
 const RESOLVER: &str = "10.0.2.3";
 
-/// Those that are installed, the faster first.
+/// The helpers that are installed, with the faster first.
 pub struct Helpers(Vec<Gated>);
 
-/// Its helper ends when this is dropped.
+/// The uplink's helper ends when this is dropped.
 pub struct Uplink {
     _helper: Gated,
 }

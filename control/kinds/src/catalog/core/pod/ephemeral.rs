@@ -12,7 +12,7 @@ use crate::catalog::json_fields::same;
 
 const FIELD: &str = "spec.ephemeralContainers";
 
-/// They can be added, but not changed or removed.
+/// Ephemeral containers can be added, but not changed or removed.
 pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> Vec<FieldError> {
     if is_mirror(old.json()) {
         return vec![FieldError::forbidden(

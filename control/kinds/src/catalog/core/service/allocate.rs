@@ -380,8 +380,8 @@ pub(super) fn pair_cluster_ips(spec: &mut Value) {
     }
 }
 
-/// On update, keeps allocated values that the client omitted, and drops those that the new type
-/// cannot have.
+/// Keeps the allocated values that an update has omitted, and drops those that the new type cannot
+/// have.
 pub(super) fn keep_allocated(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
     keep_cluster_ips(new, old);
     keep_load_balancer_fields(new, old);

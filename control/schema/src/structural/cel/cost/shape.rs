@@ -7,7 +7,7 @@ use crate::structural::cel::value::unescaped;
 use crate::structural::{Schema, Type as SchemaType};
 
 const REQUEST_SIZE_MAX: u64 = 3 << 20;
-/// Without the quotes or brackets around it.
+/// The largest size of a value, without the quotes or brackets around it.
 const CONTENT_SIZE_MAX: u64 = REQUEST_SIZE_MAX - 2;
 const CHARACTER_SIZE_MAX: u64 = 4;
 const NAME_LENGTH_MAX: u64 = 253;
@@ -20,9 +20,9 @@ const DEVICE_ATTRIBUTE_LENGTH_MAX: u64 = 64;
 /// ask for them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sizes {
-    /// Of the smallest valid value, as JSON.
+    /// The size of the smallest valid value, as JSON.
     json_min: u32,
-    /// Of the longest string in `enum`.
+    /// The size of the longest string in `enum`.
     choice_max: u32,
 }
 
@@ -52,11 +52,11 @@ pub(in crate::structural::cel) enum Shape<'s> {
     Text(u64),
     /// The variable of a device selector.
     Device,
-    /// Its attributes or capacities, by domain.
+    /// A device's attributes or capacities, by domain.
     Domains {
         are_attributes: bool,
     },
-    /// Those of one domain, by name.
+    /// The attributes or capacities of one domain, by name.
     Domain {
         are_attributes: bool,
     },
@@ -129,7 +129,7 @@ impl<'s> Shape<'s> {
         }
     }
 
-    /// In bytes or items. Numbers and objects have no size.
+    /// Returns the largest size, in bytes or items. Numbers and objects have no size.
     pub(super) fn size_max(self) -> u64 {
         let schema = match self {
             Self::Declared(object) => object.schema,

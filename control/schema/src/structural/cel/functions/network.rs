@@ -178,7 +178,7 @@ impl Url {
         self.scheme.len() + self.host.len() + self.path.len() + self.query.len()
     }
 
-    /// Without brackets around an IPv6 address.
+    /// Returns the host and the port, without brackets around an IPv6 address.
     fn host_and_port(&self) -> (&str, &str) {
         if let Some((host, port)) = self
             .host
