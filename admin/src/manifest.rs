@@ -209,6 +209,7 @@ mod tests {
         let text = format!(
             "\u{feff}---\r\n{a}\r\n---\r\n# none\r\n---\r\n{{kind: List, items: [{b}, {c}]}}\r\n---\r\n"
         );
+
         assert_eq!(parsed(&text), "Secret a, Secret b, Secret c");
         assert_eq!(parsed(""), "");
         assert_eq!(

@@ -221,6 +221,7 @@ mod tests {
             ..Facts::default()
         };
         assert_eq!(findings(&good), "");
+
         let bad = Facts {
             kernel_release: "5.15.0-91".to_owned(),
             missing_modules: vec![("veth", "pods get no interface".to_owned())],

@@ -96,6 +96,7 @@ mod tests {
                 .sum::<u8>()
         };
         let mut reports = Vec::new();
+
         assert_eq!(
             build_without_culprits(&[1, 13, 2], sum, |n, panic| reports
                 .push(format!("{n}: {panic}"))),

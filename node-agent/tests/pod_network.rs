@@ -89,6 +89,7 @@ fn connections_survive_a_new_agent_and_a_lost_link() {
         connect(first, second).unwrap(),
         connect(first, third).unwrap(),
     ];
+
     // As a restarted agent does, with the rules that exist.
     site.route(first, &[second, third]);
     open.iter_mut().for_each(talk);
@@ -99,6 +100,7 @@ fn connections_survive_a_new_agent_and_a_lost_link() {
         before,
         "the kernel forgets routes over the interface"
     );
+
     site.route(first, &[second, third]);
     assert_eq!(first.routes(), before);
     open.iter_mut().for_each(talk);
@@ -111,11 +113,13 @@ fn routes_to_a_node_disappear_with_it() {
     let empty = first.routes();
     site.route_all();
     assert!(first.interfaces().contains("-vx"));
+
     site.route(first, &[second]);
     assert!(
         first.routes().contains(&second.range.to_string())
             && !first.routes().contains(&third.range.to_string())
     );
+
     site.route(first, &[]);
     assert!(
         !first.interfaces().contains("-vx"),
@@ -150,6 +154,7 @@ fn wireguard_carries_both_families_and_forgets_removed_nodes() {
         "{}",
         first.routes()
     );
+
     let mut open = connect(first, second).unwrap();
     talk(&mut connect_to(third, first.pod_ipv6).unwrap());
     site.route(first, &[second]);
@@ -204,18 +209,21 @@ fn pods_cannot_forge_packets_of_others() {
         Err(std::io::ErrorKind::WouldBlock),
         "a pod has sent a packet as another one"
     );
+
     third.inside_pod(send.clone());
     assert_eq!(
         victim.recv(&mut received).map_err(|error| error.kind()),
         Err(std::io::ErrorKind::WouldBlock),
         "a pod has sent a packet through its own node"
     );
+
     site.inside_router(send.clone());
     assert_eq!(
         victim.recv(&mut received).map_err(|error| error.kind()),
         Err(std::io::ErrorKind::WouldBlock),
         "a stranger has sent a packet as a pod"
     );
+
     // The packet is right: nodes may send it.
     first.inside(send);
     assert_eq!(victim.recv(&mut received).unwrap(), 1);

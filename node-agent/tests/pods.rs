@@ -307,11 +307,13 @@ fn the_example_pod_prints_its_hostname_and_the_api_address() {
             run.log("demo-container"),
             "command-demo\ntcp://10.96.0.1:443\n"
         );
+
         let ended = run.api.status.lock()["containerStatuses"][0]["state"]["terminated"].clone();
         assert_eq!(
             (&ended["reason"], &ended["exitCode"]),
             (&json!("Completed"), &json!(0))
         );
+
         run.delete(30).await;
         wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;
         assert!(!run.files.pod_dir("uid-1").exists());
@@ -348,6 +350,7 @@ fn a_command_sees_volumes_variables_and_files_of_init_containers() {
             run.log("c"),
             "blue\nround\nsesame\ndisk\nmemory\n192.0.2.1 sesame open-sesame\ncommand-demo\n1\n1\n1\n1\n1\n"
         );
+
         let ended = run.api.status.lock()["containerStatuses"][0]["state"]["terminated"].clone();
         assert_eq!(
             (&ended["reason"], &ended["exitCode"], &ended["message"]),
@@ -366,6 +369,7 @@ fn a_missing_command_is_named_in_the_status() {
         );
         run.until_phase("Failed").await;
         let ended = run.api.status.lock()["containerStatuses"][0]["state"]["terminated"].clone();
+
         assert_eq!(
             (&ended["reason"], &ended["exitCode"]),
             (&json!("StartError"), &json!(128))
@@ -398,6 +402,7 @@ fn a_crashed_container_is_restarted_and_stops_within_its_grace_period() {
         run.until("the second start", is_restarted).await;
         let last = run.api.status.lock()["containerStatuses"][0]["lastState"]["terminated"].clone();
         assert_eq!(last["exitCode"], 1);
+
         let trapped = run
             .files
             .volume_dir("uid-1", "kubernetes.io~empty-dir", "v")
@@ -443,6 +448,7 @@ fn probes_and_hooks_run_commands_in_the_container() {
             run.api.status.lock()["containerStatuses"][0]["ready"],
             false
         );
+
         std::fs::write(
             run.files
                 .volume_dir("uid-1", "kubernetes.io~empty-dir", "v")
@@ -456,12 +462,14 @@ fn probes_and_hooks_run_commands_in_the_container() {
         .await;
         run.delete(30).await;
         wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;
+
         // The preStop hook has run before the stop signal.
         let ended = run.api.status.lock()["containerStatuses"][0]["state"]["terminated"].clone();
         assert_eq!(
             (&ended["exitCode"], &ended["message"]),
             (&json!(0), &json!("hook\ncommand-demo\n"))
         );
+
         let notes = run.api.notes.lock().clone();
         assert!(!notes.iter().any(|note| note.contains("Hook")), "{notes:?}");
     });
@@ -497,6 +505,7 @@ fn a_probe_whose_command_does_not_exist_is_explained() {
                 .any(|note| note.starts_with("Killing")),
             "an error is not a failure"
         );
+
         // Or else its worker would replace the sandbox that is removed after the test.
         run.delete(0).await;
         wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;

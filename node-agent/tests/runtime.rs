@@ -63,6 +63,7 @@ fn a_container_is_isolated_from_the_node() {
         plan.cwd = PathBuf::from("/made/for/me");
         let (exit, log) = node.run("p2", plan).await;
         assert_eq!(exit.code, 0, "{log}");
+
         let lines: Vec<&str> = log.lines().collect();
         assert_eq!(lines[..3], ["pid 1", "p2-host", "/made/for/me"]);
         assert_eq!(
@@ -70,6 +71,7 @@ fn a_container_is_isolated_from_the_node() {
             "fd full mqueue null ptmx pts random shm stderr stdin stdout tty urandom zero"
         );
         assert_eq!(lines[4], "1");
+
         // At most the shell, the subshell of $(…), ls and wc.
         assert!(
             lines[5]
@@ -81,6 +83,7 @@ fn a_container_is_isolated_from_the_node() {
             "{log}"
         );
         assert_eq!(lines[6..8], ["home /root", "1"]);
+
         // Standard streams, and the file that the shell opened for `ls`.
         assert!(["3", "4"].contains(&lines[8]), "leaked descriptors: {log}");
     });
@@ -103,6 +106,7 @@ fn privileges_are_dropped() {
         ] {
             assert!(log.contains(line), "{line} is missing in:\n{log}");
         }
+
         assert!(
             log.contains("Read-only file system") && log.contains("mount: permission denied"),
             "{log}"
@@ -123,6 +127,7 @@ fn users_other_than_root_have_no_capabilities() {
             (user.uid, user.gid, user.groups.as_slice()),
             (33, 33, [40].as_slice())
         );
+
         let mut plan = node.shell("p4", "id; cat /proc/self/status; echo home $HOME");
         plan.user = UserPlan {
             uid: user.uid,
@@ -169,6 +174,7 @@ fn failures_to_start_are_explained() {
         let mut plan = node.container("p5", &["true"]);
         plan.mounts = vec![bind("/no/such/volume", "/mnt")];
         let error = node.start_error("p5", plan).await;
+
         assert_eq!(
             error.message,
             "cannot mount /no/such/volume on /mnt: no such file or directory"
@@ -254,6 +260,7 @@ fn created_directories_are_accessible_to_the_containers_user() {
             groups: Vec::new(),
         };
         let (_, log) = node.run("p7", plan).await;
+
         assert_eq!(log, "content\n/made/for/me\nmade\n");
     });
 }
@@ -317,6 +324,7 @@ fn pods_of_two_agents_on_one_machine_reach_each_other() {
             "echo over > /tmp/index.html; httpd -f -p 80 -h /tmp",
         );
         one.runtime.start_container("two-a", plan).await.unwrap();
+
         // On another thread, because each node blocks on its own executor.
         let other = std::thread::spawn(move || {
             on_a_node(move |mut two| async move {
@@ -354,6 +362,7 @@ fn containers_survive_the_agent_and_exits_are_redelivered() {
         std::fs::create_dir(&go).unwrap();
         plan.mounts = vec![bind(&go, "/go")];
         node.start("p10", plan).await;
+
         // The agent restarts while the container runs.
         let Node {
             runtime,
@@ -372,24 +381,28 @@ fn containers_survive_the_agent_and_exits_are_redelivered() {
             recovered[0].containers[0].state,
             ContainerState::Running(_)
         ));
+
         runtime
             .set_pod_cidr(pod_cidr.parse().unwrap())
             .await
             .unwrap();
         let other = runtime.create_sandbox(sandbox("p11")).await.unwrap();
         assert_ne!(other.ip, recovered[0].sandbox.ip);
+
         std::fs::write(go.join("now"), "").unwrap();
         let event = events.recv().await.unwrap();
         let RuntimeEvent::Exited { container, exit } = event.clone() else {
             panic!("{event:?}")
         };
         assert_eq!(exit.code, 5);
+
         // The third agent gets the unacknowledged exit again and acknowledges it, so the fourth
         // does not.
         let third = Runtime::open(config.clone()).await.unwrap();
         let mut third_events = third.events();
         assert!(matches!(&third.recover().await.unwrap()[..], [_, _]));
         assert_eq!(third_events.recv().await.unwrap(), event);
+
         third.ack(&container).await.unwrap();
         let fourth = Runtime::open(config).await.unwrap();
         let mut fourth_events = fourth.events();
@@ -518,6 +531,7 @@ fn the_containers_of_a_dead_shim_are_killed() {
             .status()
             .unwrap();
         assert!(kill.success());
+
         let event = tokio::time::timeout(Duration::from_secs(30), node.events.recv())
             .await
             .unwrap();
@@ -527,6 +541,7 @@ fn the_containers_of_a_dead_shim_are_killed() {
                 pod_uid: "p12".to_owned()
             })
         );
+
         wait_until("the container's exit", || {
             let status = std::fs::read_to_string(format!("/proc/{}/status", started.pid))
                 .unwrap_or_default();
@@ -570,6 +585,7 @@ fn removed_pods_leave_no_traces() {
                 .count(),
             0
         );
+
         // The kernel removes network devices in the background.
         wait_until("the removal of all traces", || {
             Traces::count(&node) == before

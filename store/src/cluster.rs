@@ -90,6 +90,7 @@ mod tests {
             check(&["http://[::1]:2380"]).unwrap(),
             ["http://[::1]:2380"]
         );
+
         for bad in [
             &[][..],
             &[""],

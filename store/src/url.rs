@@ -203,6 +203,7 @@ mod tests {
                 .bind()
                 .map(|address| address.to_string())
         };
+
         assert_eq!(bound("http://127.0.0.1:2379"), Ok("127.0.0.1:2379".into()));
         assert_eq!(bound("https://localhost:1"), Ok("127.0.0.1:1".into()));
         assert_eq!(bound("http://[::1]:2379"), Ok("[::1]:2379".into()));
@@ -222,6 +223,7 @@ mod tests {
     #[test]
     fn invalid_urls_are_refused_in_etcds_words() {
         let refused = |text: &str| Url::parse(text).unwrap_err();
+
         assert_eq!(
             refused("127.0.0.1:1"),
             "URL scheme must be http, https, unix, or unixs: 127.0.0.1:1"

@@ -80,6 +80,7 @@ async fn a_newer_log_is_not_taken_for_damage() {
     let before = listing(&cluster.data_dir(0));
     cluster.start_member(0);
     assert_eq!(cluster.process(0).exited(TIMEOUT).code(), Some(1));
+
     let said = fs::read_to_string(cluster.log(0)).unwrap();
     assert!(
         said.contains("has log version 2, which only a newer release of Kontiki reads"),

@@ -47,6 +47,7 @@ fn has_page(url: &str, method: &str, path: &str) -> bool {
 #[tokio::test]
 async fn the_store_serves_all_its_routes() {
     let cluster = StoreCluster::start(1).await;
+
     assert_served("store", async |method, path| {
         has_page(&cluster.client_url(0), method, path)
     })

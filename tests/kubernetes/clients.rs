@@ -124,6 +124,7 @@ mod go {
         let [server, node] =
             ["server", "node"].map(|name| Machine::boot(&mut network, dir.path(), name));
         let read = |path: PathBuf| std::fs::read_to_string(path).unwrap();
+
         // The echo server also stands in for the DNS server, which only the tests of UDPRoutes
         // would use.
         let manifests = read(read(clients().join("gateway-manifests")).into());
@@ -206,6 +207,7 @@ mod go {
             "spec: {title: rude}",
         ]);
         assert!(refused.contains("be polite"), "{refused}");
+
         kubectl.run(&[
             "patch",
             "site/home",

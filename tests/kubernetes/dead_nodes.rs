@@ -106,6 +106,7 @@ fn an_outage_of_the_server_evicts_nothing() {
     });
     cluster.server.link.mend().unwrap();
     cluster.await_fenced_event();
+
     assert_eq!(
         [PATIENT, "app=web"].map(|selector| cluster.await_ready(selector)),
         before

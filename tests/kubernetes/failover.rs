@@ -255,6 +255,7 @@ async fn an_isolated_follower_reports_no_leader() {
     let frozen = Frozen::freeze(&mut cluster, others);
     let status = until_leaderless(channel.clone()).await;
     assert_eq!(status.errors, ["etcdserver: no leader"]);
+
     drop(frozen);
     cluster.await_ready(follower).await;
     assert_ne!(

@@ -29,6 +29,7 @@ fn pods_keep_their_network_whatever_else_changes_it() {
     ));
     host.start_pods();
     assert_eq!(host.in_client("cat /sys/class/net/eth0/mtu"), "1340\n");
+
     host.await_health();
     host.damage_is_repaired();
     host.a_closed_ruleset_gets_a_condition_with_its_remedy();

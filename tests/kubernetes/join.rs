@@ -407,6 +407,7 @@ fn servers_can_join_concurrently() {
         let listed = Command::new("sh").args(["-c", &members]).output().unwrap();
         (text(&listed.stdout).matches(", started, ").count() == 3).then_some(())
     });
+
     // The name is in use.
     let mut third = Command::new(KONTIKI);
     third
@@ -458,6 +459,7 @@ fn a_man_in_the_middle_does_not_get_the_token() {
         why.contains("cannot prove that it belongs to this cluster"),
         "{why}"
     );
+
     let (received, ended) = middle.join().unwrap();
     assert_eq!(received, b"", "data was sent");
     let ended = ended.unwrap_err();

@@ -225,6 +225,7 @@ fn an_agent_that_is_killed_at_random_loses_nothing() {
     let pods = 1..=std::env::var("KONTIKI_TRIALS").map_or(10, |count| count.parse().unwrap());
     node.apply(&pod("steady", "echo up; sleep 10000").to_string());
     await_log(&node, "steady", "up\n");
+
     // One link for the pod and one for the spare sandbox.
     await_eq(|| node.succeed("grep -c '^kp' /proc/net/dev"), "2\n");
     let before = resources();
@@ -259,6 +260,7 @@ fn an_agent_that_is_killed_at_random_loses_nothing() {
         numbers,
         "each pod runs once"
     );
+
     node.kubectl("delete pods --wait=false --field-selector metadata.name!=steady");
     await_eq(resources, &before);
     await_eq(|| node.kubectl("exec steady -- echo up || true"), "up\n");

@@ -89,6 +89,7 @@ fn pods_survive_a_killed_agent() {
         "7",
     );
     assert_eq!(kubectl.run(&["logs", "survivor"]), "started\nfinished\n");
+
     kubectl.run(&["delete", "pod", "survivor"]);
     assert!(agent.terminate(Duration::from_secs(20)).success());
     dev.stop();

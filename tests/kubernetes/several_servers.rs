@@ -33,6 +33,7 @@ async fn concurrent_writes_never_exceed_a_quota_or_share_a_node_port() {
         race(&clients, "podtemplates", template, "exceeded quota").await,
         5
     );
+
     for port in 30000..30003 {
         let service =
             json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]}});
@@ -140,6 +141,7 @@ fn the_proxy_finds_the_other_servers_and_leaves_a_frozen_one() {
 fn an_agent_leaves_a_frozen_server_and_starts_new_pods() {
     let mut dev = Dev::start(3, 1);
     let kubectl = dev.kubectl();
+
     // The agent uses one of the three.
     for (frozen, context) in [
         ("server-1", "kontiki-3"),

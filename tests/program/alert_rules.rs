@@ -34,6 +34,7 @@ async fn a_server_has_all_metrics_of_the_rules_once() {
         used.contains("etcd_server_has_leader") && used.contains("kontiki_backup_failures_total"),
         "{used:?}"
     );
+
     let dev = Dev::start(1, 0);
     let request = http::Request::get("/metrics").body(Vec::new()).unwrap();
     let page = dev.client(None).await.request_text(request).await.unwrap();

@@ -118,6 +118,7 @@ fn every_load_runs_on_kontiki_and_etcd() {
     assert_eq!(results["optimised"], !cfg!(debug_assertions));
     assert_eq!(results["servers"].as_array().unwrap().len(), 2);
     assert!(results["comparisons"].as_array().unwrap().len() >= LOADS.len());
+
     for server in results["servers"].as_array().unwrap() {
         assert!(
             server["version"].as_str().unwrap().starts_with("3."),
@@ -150,6 +151,7 @@ fn every_load_runs_on_kontiki_and_etcd() {
     }
     let failovers = results["failovers"].as_array().unwrap();
     assert_eq!(failovers.len(), 6);
+
     for trial in failovers {
         assert!(trial["acknowledged"].as_u64().unwrap() > 100, "{trial:#}");
         for nothing in ["lost_writes", "lost_events", "doubled_events"] {
@@ -163,6 +165,7 @@ fn every_load_runs_on_kontiki_and_etcd() {
             .unwrap()
             .starts_with("etcd 3.")
     );
+
     let page = std::fs::read_to_string(report.join("index.html")).unwrap();
     assert!(page.matches("<svg").count() >= LOADS.len() + 6 && page.ends_with("</body></html>\n"));
     let left: Vec<_> = std::fs::read_dir(dir.path())
@@ -323,18 +326,21 @@ fn partitions_and_disk_stalls_run_on_kontiki_and_etcd() {
     };
     let [partitions, stalls] = ["leader-partition", "leader-disk"].map(fail);
     assert_eq!((partitions.len(), stalls.len()), (2, 2));
+
     for trial in partitions.iter().chain(&stalls) {
         assert!(trial["acknowledged"].as_u64().unwrap() > 100, "{trial:#}");
         for nothing in ["lost_writes", "lost_events", "doubled_events"] {
             assert_eq!(trial[nothing], 0, "{trial:#}");
         }
     }
+
     // Proof that the faults happened: a partitioned leader is replaced, and etcd's election takes
     // longer than this.
     assert!(
         partitions.iter().all(|trial| trial["new_leader"] == true),
         "{partitions:#?}"
     );
+
     let etcds = stalls
         .iter()
         .find(|trial| trial["server"] == "etcd")
@@ -370,6 +376,7 @@ fn a_benchmark_interrupted_during_a_disk_stall_cleans_up() {
                 .filter(|always| !always.is_empty())
         },
     );
+
     assert_eq!(devices(dir.path()), 3);
     assert!(!bench.terminate(Duration::from_secs(5)).success());
     assert_nothing_left(dir.path());
@@ -411,6 +418,7 @@ fn verification_passes_unless_reads_are_serializable() {
         read_report(report.path(), "verify", "verify/faults")["seed"],
         1
     );
+
     let (passed, printed) = verify(&["--serializable"]);
     assert!(
         !passed
@@ -418,6 +426,7 @@ fn verification_passes_unless_reads_are_serializable() {
             && printed.contains("\n  #"),
         "{printed}"
     );
+
     let page = std::fs::read_to_string(report.path().join("index.html")).unwrap();
     assert!(
         page.contains(">partition</text>") && page.contains("<circle") && page.contains(" -&gt; ")
@@ -487,6 +496,7 @@ async fn a_running_server_is_measured_by_its_endpoints() {
         "-ojson",
     ]);
     let run = &results["runs"][0];
+
     // The rate of an open loop does not depend on the server.
     assert!(
         (5..=10).contains(&run["operations"].as_u64().unwrap()),
@@ -523,16 +533,19 @@ fn invalid_loads_and_servers_are_reported() {
         text(&output.stderr)
     };
     assert!(failure(&["nothing"]).contains("unknown load \"nothing\""));
+
     let refused = failure(&["put:1", "--endpoints", "http://127.0.0.1:1"]);
     assert!(
         refused.starts_with("kontiki: cannot reach http://127.0.0.1:1: "),
         "{refused}"
     );
+
     let unknown = failure(&["put:1", "--etcd-bin", "/nothing/etcd"]);
     assert!(
         unknown.starts_with("kontiki: cannot start /nothing/etcd: No such file"),
         "{unknown}"
     );
+
     let foreign = failure(&["leader-kill", "--endpoints", "http://127.0.0.1:1"]);
     assert!(foreign.starts_with("kontiki: "), "{foreign}");
     let shared = failure(&["leader-disk", "--endpoints", "http://127.0.0.1:1"]);
@@ -540,6 +553,7 @@ fn invalid_loads_and_servers_are_reported() {
         shared.starts_with("kontiki: leader-disk needs --start or --etcd-bin"),
         "{shared}"
     );
+
     let list = text(&succeed(Command::new(KONTIKI).args(["bench", "--list"])).stdout);
     assert!(
         list.lines().count() >= LOADS.len() && list.contains("leader-disk"),

@@ -59,6 +59,7 @@ async fn idle_connections_do_not_exhaust_an_api_servers_descriptors() {
     server.anonymous().is_served_promptly("/readyz").await;
     server.admin().is_served_promptly("/api/v1/pods").await;
     before.is_served_promptly("/api/v1/pods").await;
+
     // The store opens a new file of its log after 16 MB.
     for n in 0..20 {
         let map =
@@ -182,6 +183,7 @@ async fn defaulting_does_not_amplify_a_body() {
         .send("POST", "/api/v1/namespaces/default/pods", "", pod)
         .await;
     let grown = peak_bytes(server.pid()).saturating_sub(before);
+
     assert!(answer.code.is_client_error(), "{}", answer.code);
     assert!(grown < GROWTH_BYTES, "{grown} bytes more");
 }
@@ -214,6 +216,7 @@ async fn long_patches_are_processed_quickly() {
         "{}",
         crate::support::text(&created.body)
     );
+
     let finalizers: Vec<String> = (0..30_000).map(|n| format!("example.com/f{n}")).collect();
     let ports: Vec<Value> = (0..200_000).map(|_| json!(0)).collect();
     let mut inserts = vec![json!({"op": "add", "path": "/data/x", "value": ports})];
@@ -335,6 +338,7 @@ async fn a_flood_of_anonymous_requests_does_not_block_joining() {
     };
     let flood = join_all((0..20).map(|_| unfinished()));
     let joiner = server.anonymous();
+
     // Repeat for a second, to overlap with the flood.
     let joins = async {
         let since = Instant::now();

@@ -53,6 +53,7 @@ async fn garbage_closes_only_its_own_connection() {
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = StoreCluster::start(1).await;
     assert_works(&cluster).await;
+
     let before = resident_bytes(cluster.process(0).pid());
     let ports = [cluster.client_url(0), cluster.peer_url(0)];
     let openings: [&[u8]; 6] = [
@@ -82,6 +83,7 @@ async fn garbage_closes_only_its_own_connection() {
     }
     assert_works(&cluster).await;
     assert!(cluster.process(0).is_running());
+
     let after = resident_bytes(cluster.process(0).pid());
     assert!(
         after < before + GROWTH_BYTES,
@@ -102,6 +104,7 @@ async fn silent_connections_do_not_block_others() {
         );
     }
     assert_works(&cluster).await;
+
     drop(silent);
     assert_works(&cluster).await;
 }
@@ -121,12 +124,14 @@ async fn oversized_and_invalid_requests_get_etcds_errors() {
         (refused.code(), refused.message()),
         (Code::InvalidArgument, "etcdserver: request is too large")
     );
+
     // Half a mebibyte above the limit, gRPC rejects the message before decoding it.
     let refused = client.put(sized(3 << 20)).await.unwrap_err();
     assert!(
         matches!(refused.code(), Code::ResourceExhausted | Code::OutOfRange),
         "{refused}"
     );
+
     let odd = pb::RangeRequest {
         key: "k".into(),
         sort_order: 9,
@@ -136,6 +141,7 @@ async fn oversized_and_invalid_requests_get_etcds_errors() {
         client.range(odd).await.unwrap_err().message(),
         "etcdserver: invalid sort option"
     );
+
     let mut lease = LeaseClient::new(cluster.channel(0));
     let refused = lease
         .lease_revoke(pb::LeaseRevokeRequest { id: 0 })
@@ -145,6 +151,7 @@ async fn oversized_and_invalid_requests_get_etcds_errors() {
         (refused.code(), refused.message()),
         (Code::NotFound, "etcdserver: requested lease not found")
     );
+
     let granted = lease
         .lease_grant(pb::LeaseGrantRequest {
             ttl: i64::MIN,
@@ -167,6 +174,7 @@ async fn cancelled_watches_free_their_memory() {
         open_watches(&cluster).await;
     }
     assert_works(&cluster).await;
+
     let after = resident_bytes(cluster.process(0).pid());
     assert!(
         after < before + GROWTH_BYTES / 4,

@@ -59,6 +59,7 @@ async fn a_member_with_a_corrupt_disk_exits_and_is_rebuilt() {
         .await
         .unwrap();
     }
+
     // A clean shutdown flushes the state, so the restarted member reads values from disk.
     let victim = (cluster.leader().await + 1) % 3;
     cluster.process(victim).terminate(Duration::from_secs(20));
@@ -70,6 +71,7 @@ async fn a_member_with_a_corrupt_disk_exits_and_is_rebuilt() {
         value(&cluster, victim, 3).await.is_err(),
         "a corrupt value must not be served"
     );
+
     wait_for("the member to exit", Duration::from_secs(20), || {
         (!cluster.process(victim).is_running()).then_some(())
     });
@@ -82,6 +84,7 @@ async fn a_member_with_a_corrupt_disk_exits_and_is_rebuilt() {
         log.contains("the next start rebuilds it from the other members"),
         "{log}"
     );
+
     cluster.forget(victim);
     cluster.start_member(victim);
     cluster.await_ready(victim).await;

@@ -219,6 +219,7 @@ fn help_exits_with_code_0() {
         .args(["store", "--help"])
         .output()
         .unwrap();
+
     assert!(output.status.success() && text(&output.stdout).contains("  kontiki store [flags]"));
 }
 
@@ -292,6 +293,7 @@ fn a_flag_and_its_environment_variable_conflict() {
         .output()
         .unwrap();
     assert_eq!(output.status.code(), Some(1));
+
     let errors = text(&output.stderr);
     assert!(
         errors.contains("conflicting environment variable"),
@@ -335,6 +337,7 @@ fn a_member_starts_and_stops_like_etcd() {
         "--listen-metrics-urls=http://127.0.0.1:{}",
         ports[2]
     ));
+
     // The socket that systemd would provide.
     let notified = UnixDatagram::bind(place.path("notify")).unwrap();
     notified.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -348,6 +351,7 @@ fn a_member_starts_and_stops_like_etcd() {
     let mut notice = [0; 32];
     let length = notified.recv(&mut notice).unwrap();
     assert_eq!(&notice[..length], b"READY=1");
+
     let log = fs::read_to_string(&member.log).unwrap();
     for part in [
         r#""snapshot-catchup-entries":1000"#,
@@ -361,6 +365,7 @@ fn a_member_starts_and_stops_like_etcd() {
         assert!(log.contains(part), "{part}\n{log}");
     }
     assert!(!log.contains("UNSUPPORTED_ARCH"), "{log}");
+
     for dir in ["m1.etcd", "m1.etcd/member"] {
         assert_eq!(
             fs::metadata(place.path(dir)).unwrap().permissions().mode() & 0o777,
@@ -380,12 +385,14 @@ fn a_member_starts_and_stops_like_etcd() {
             .1
             .contains("etcdserver")
     );
+
     let status = member.process.terminate(TIMEOUT);
     assert_eq!(
         (status.signal(), status.code()),
         (Some(15), None),
         "it exits with the signal"
     );
+
     for line in member.lines() {
         for field in ["level", "ts", "caller", "msg"] {
             assert!(line[field].is_string(), "{line}");
@@ -433,6 +440,7 @@ fn a_member_runs_from_a_configuration_file() {
     }
     Etcdctl::new(&client).run(&["put", "a", "b"]);
     drop(member);
+
     assert_eq!(
         fs::read_to_string(place.path("etcd.log")).unwrap(),
         fs::read_to_string(place.path("m1.log")).unwrap()
@@ -483,6 +491,7 @@ fn kubeadms_flags_are_accepted() {
     let place = Place::new();
     let ports = free_ports(3);
     let url = |port: u16| format!("http://127.0.0.1:{port}");
+
     // kubeadm's static pod, with http instead of https.
     let words = [
         format!("--advertise-client-urls={}", url(ports[0])),
@@ -507,6 +516,7 @@ fn kubeadms_flags_are_accepted() {
     ];
     let mut member = place.start("cp1", &mut place.etcd(&strs(&words)));
     member.await_ready();
+
     // Liveness and startup probes.
     for path in [
         "/health?exclude=NOSPACE&serializable=true",
@@ -530,10 +540,12 @@ fn clients_are_served_on_unix_sockets() {
     let place = Place::new();
     let ports = free_ports(2);
     let mut words = alone("m1", ports[0], ports[1]);
+
     // As in etcd, this is a socket named localhost:PORT in the working directory.
     let endpoint = format!("unix://localhost:{}", ports[0]);
     words[3] = format!("{},{endpoint}", words[3]);
     let socket = place.path(&format!("localhost:{}", ports[0]));
+
     // A stale socket of a killed process.
     drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
     let mut member = place.start("m1", &mut place.etcd(&strs(&words)));
@@ -543,6 +555,7 @@ fn clients_are_served_on_unix_sockets() {
         status.contains("200") && body.contains("etcdserver"),
         "{status} {body}"
     );
+
     let mut put = Etcdctl::new(&endpoint).command(&["put", "a", "b"]);
     succeed(put.current_dir(place.dir.path()));
     Etcdctl::new(&format!("http://127.0.0.1:{}", ports[0]))
@@ -580,6 +593,7 @@ fn http_can_have_a_separate_port() {
     member.await_ready();
     assert!(get_tcp(ports[2], "/health").unwrap().0.contains("200"));
     assert_eq!(get_tcp(ports[0], "/health"), None);
+
     Etcdctl::new(&format!("http://127.0.0.1:{}", ports[0])).run(&["put", "a", "b"]);
     Etcdctl::new(&format!("http://127.0.0.1:{}", ports[2]))
         .refused(&["put", "a", "b"], "unknown service etcdserverpb.KV");
@@ -605,6 +619,7 @@ fn logs_are_written_to_the_configured_file() {
         "{}",
         text(&refused.stderr)
     );
+
     fs::create_dir(place.path("log")).unwrap();
     words.push("--enable-pprof".into());
     let member = place.start("m1", &mut place.etcd(&strs(&words)));
@@ -631,6 +646,7 @@ fn a_full_log_pipe_does_not_block_the_member() {
     let mut words = alone("m1", ports[0], ports[1]);
     words.extend(["--log-outputs=log", "--log-format=console"].map(str::to_owned));
     succeed(Command::new("mkfifo").arg(place.path("log")));
+
     // Opened for reading and writing, so that the member's open does not block.
     let nonblock = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
     let mut options = OpenOptions::new();
@@ -646,6 +662,7 @@ fn a_full_log_pipe_does_not_block_the_member() {
         }
     };
     assert_eq!(full.kind(), ErrorKind::WouldBlock);
+
     let mut member = place.start("m1", &mut place.etcd(&strs(&words)));
     wait_for("a client to be served", TIMEOUT, || {
         get_tcp(ports[0], "/readyz").filter(|(status, _)| status.contains("200"))
@@ -660,6 +677,7 @@ fn a_full_log_pipe_does_not_block_the_member() {
             .then_some(())
     });
     assert!(text(&log).contains("\tRunning: \t"), "{}", text(&log));
+
     while pipe.write(&[b'\n'; 4096]).is_ok() {}
     member.process.signal(rustix::process::Signal::TERM);
     wait_for("the member to exit", TIMEOUT, || {
@@ -688,6 +706,7 @@ fn a_healthy_cluster_logs_no_errors() {
         place.start(&format!("m{i}"), &mut place.etcd(&strs(&words)))
     };
     let mut first = start(0);
+
     // It serves clients already, but is ready only once a quorum has committed its name.
     first.await_line("serving client traffic");
     let health = format!("http://127.0.0.1:{}", ports[0]);
@@ -702,6 +721,7 @@ fn a_healthy_cluster_logs_no_errors() {
             .iter()
             .any(|message| message.contains("ready to serve client requests"))
     );
+
     let mut members = vec![first, start(1), start(2)];
     members.iter_mut().for_each(Member::await_ready);
     for member in &members {
@@ -744,6 +764,7 @@ fn a_separate_wal_directory_survives_a_restart() {
     Etcdctl::new(&endpoint).run(&["put", "a", "b"]);
     member.process.kill();
     assert!(is_used(&place.path("wal")) && !place.path("m1.etcd/member/log").exists());
+
     let mut member = place.start("m1-again", &mut place.etcd(&strs(&words)));
     member.await_ready();
     Etcdctl::new(&endpoint).check(&["get", "a", "--print-value-only"], "b\n");

@@ -13,10 +13,12 @@ async fn locks_exclude_each_other_across_members() {
     let mut holder = cluster.etcdctl(&[0]).background(&["lock", "mutex"]);
     let key = holder.line();
     assert!(key.starts_with("mutex/"), "{key}");
+
     let mut waiter = cluster.etcdctl(&[1]).background(&["lock", "mutex"]);
     assert!(waiter.is_silent(), "two clients hold the lock");
     holder.interrupt();
     assert!(waiter.line().starts_with("mutex/"));
+
     waiter.interrupt();
     let command = cluster
         .etcdctl(&[2])
@@ -32,6 +34,7 @@ async fn an_election_has_one_leader_and_notifies_observers() {
         .background(&["elect", "office", "first"]);
     assert!(first.line().starts_with("office/"));
     assert_eq!(first.line(), "first");
+
     let mut second = cluster
         .etcdctl(&[1])
         .background(&["elect", "office", "second"]);
@@ -41,9 +44,11 @@ async fn an_election_has_one_leader_and_notifies_observers() {
     assert!(observer.line().starts_with("office/"));
     assert_eq!(observer.line(), "first");
     assert!(second.is_silent(), "two leaders are elected");
+
     first.interrupt();
     second.line();
     assert_eq!(second.line(), "second");
+
     observer.line();
     assert_eq!(observer.line(), "second");
     second.interrupt();
@@ -90,6 +95,7 @@ async fn leadership_moves_to_the_given_member() {
         .next()
         .unwrap();
     let deadline = Instant::now() + 3 * LIMIT;
+
     // Repeated, because on a busy machine an election may interfere.
     while cluster.leader().await != target {
         let moved = cluster

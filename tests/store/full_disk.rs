@@ -188,6 +188,7 @@ fn a_member_exits_when_its_state_has_no_space_and_recovers() {
         }
         let before = contents(&cluster, SMALL).await;
         let ballast = disk.fill();
+
         // Flushes the state; the log still has preallocated space. The response may come before the
         // flush fails.
         let _ = MaintenanceClient::new(cluster.channel(SMALL))
@@ -195,6 +196,7 @@ fn a_member_exits_when_its_state_has_no_space_and_recovers() {
             .await;
         exits_with_disk_full(&mut cluster, &disk);
         put(&cluster, (SMALL + 1) % 3, "kk", vec![8; 100]).await;
+
         // It fails again while the disk is full.
         cluster.start_member(SMALL);
         exits_with_disk_full(&mut cluster, &disk);

@@ -296,6 +296,7 @@ async fn metrics_match_etcds_names_and_count_events() {
     }
     let unused = r#"{"key":"Zm9v","value":"YmFy","lease":"404"}"#;
     assert_eq!(text(url, "/v3/kv/put", unused).await.0, 404);
+
     for (path, body) in [
         ("/v3/kv/compaction", r#"{"revision":"10","physical":true}"#),
         ("/v3/auth/role/add", r#"{"name":"reader"}"#),

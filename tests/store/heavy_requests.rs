@@ -286,6 +286,7 @@ async fn a_large_deletion_and_its_events_are_offloaded() {
         ),
         (KEYS, KEYS)
     );
+
     let replay = async { store.watch(1).await.message().await };
     assert_eq!(
         store
@@ -310,6 +311,7 @@ async fn the_revocation_of_a_large_lease_is_offloaded() {
         )
         .await
         .unwrap();
+
     assert_eq!(
         store
             .kv

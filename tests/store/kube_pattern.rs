@@ -122,6 +122,7 @@ async fn no_optimistic_update_is_lost() {
         !client.txn(create()).await.unwrap().into_inner().succeeded,
         "it exists already"
     );
+
     let workers: Vec<_> = (0..6)
         .map(|n| tokio::spawn(count_up(cluster.channel(n % 3), key.clone(), 50)))
         .collect();
@@ -144,12 +145,14 @@ async fn no_optimistic_update_is_lost() {
     assert_eq!(text(&counter.value), "300");
     assert_eq!(counter.version, 301);
     assert_eq!(Some(&counter.mod_revision), revisions.last());
+
     let stale = client
         .txn(guarded(&key, 2, delete(&key)))
         .await
         .unwrap()
         .into_inner();
     assert!(!stale.succeeded, "a stale deletion must not apply");
+
     let gone = client
         .txn(guarded(&key, counter.mod_revision, delete(&key)))
         .await
@@ -513,6 +516,7 @@ async fn keys_of_an_expired_lease_are_deleted_in_one_revision() {
     let grant = pb::LeaseGrantRequest { ttl: 8, id: 0 };
     let mut leases = LeaseClient::new(cluster.channel(1));
     let lease = leases.lease_grant(grant).await.unwrap().into_inner();
+
     // On a busy machine, creating the objects takes longer than the lease lives.
     let renewals = futures::stream::unfold((), move |()| async move {
         tokio::time::sleep(Duration::from_secs(1)).await;

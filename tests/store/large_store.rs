@@ -126,6 +126,7 @@ async fn full_scans_need_little_memory() {
     let channel = cluster.channel(0);
     fill(&channel, KEYS, 1).await;
     let pid = cluster.process(0).pid();
+
     // Fill the caches first.
     stream_all(&channel).await;
     for (what, grown) in [
@@ -205,6 +206,7 @@ async fn compaction_does_not_block_writes() {
         at(&during, 99),
         at(&during, 100)
     );
+
     assert!(
         during.len() > 20,
         "{} puts while history was removed",

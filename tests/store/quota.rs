@@ -30,16 +30,19 @@ async fn a_store_recovers_from_an_exceeded_quota() {
     };
     assert!(error.contains(FULL), "{error}");
     assert!((8..13).contains(&puts), "{puts} puts succeeded");
+
     let alarms = all.run(&["alarm", "list"]);
     assert!(
         alarms.starts_with("memberID:") && alarms.contains("alarm:NOSPACE"),
         "{alarms}"
     );
+
     // The alarm survives a restart and applies to every member.
     cluster.kill(1);
     cluster.start_member(1);
     cluster.await_ready(1).await;
     assert_eq!(cluster.etcdctl(&[1]).run(&["alarm", "list"]), alarms);
+
     for i in 0..3 {
         let member = cluster.etcdctl(&[i]);
         member.refused(&["put", "small", "v"], FULL);
@@ -57,6 +60,7 @@ async fn a_store_recovers_from_an_exceeded_quota() {
         );
     }
     assert_eq!(one.run(&["del", "k", "--prefix"]), format!("{puts}\n"));
+
     let fields = one.run(&["get", "k0", "--write-out=fields"]);
     let revision = fields
         .lines()
@@ -70,10 +74,12 @@ async fn a_store_recovers_from_an_exceeded_quota() {
         3,
         "{output}"
     );
+
     // The alarm stays until it is disarmed.
     one.refused(&["put", "small", "v"], FULL);
     assert!(one.run(&["alarm", "disarm"]).contains("alarm:NOSPACE"));
     assert_eq!(all.run(&["alarm", "list"]), "");
+
     one.run(&["put", "small", "v"]);
     let hashes = all.run(&["endpoint", "hashkv"]);
     let hashes: Vec<&str> = hashes
@@ -84,6 +90,7 @@ async fn a_store_recovers_from_an_exceeded_quota() {
         hashes.len() == 3 && hashes.iter().all(|hash| *hash == hashes[0]),
         "{hashes:?}"
     );
+
     for i in 0..3 {
         let mut maintenance = MaintenanceClient::new(cluster.channel(i));
         let status = maintenance
@@ -145,6 +152,7 @@ async fn maintenance_requests_match_etcd() {
         assert_eq!(defragmented.header, None);
     }
     assert_eq!(leaders, [ids[leader]; 3]);
+
     await_equal_hashes(&cluster).await;
     let status = move_leader(cluster.channel(follower), ids[follower])
         .await
@@ -153,6 +161,7 @@ async fn maintenance_requests_match_etcd() {
         (status.code(), status.message()),
         (Code::FailedPrecondition, "etcdserver: not leader")
     );
+
     let status = move_leader(cluster.channel(leader), 99).await.unwrap_err();
     assert_eq!(
         (status.code(), status.message()),

@@ -100,8 +100,10 @@ async fn a_killed_member_does_not_serve_older_data() {
     fill(&channel).await;
     let before = read(channel.clone()).await.unwrap();
     assert_eq!(before.1, KEYS as i64);
+
     cluster.kill(member);
     cluster.start_member(member);
+
     // A new watch on another connection, opened at the same time as the read.
     let watching = tokio::spawn({
         let channel = cluster.channel(member);
@@ -112,6 +114,7 @@ async fn a_killed_member_does_not_serve_older_data() {
         after.0 >= before.0 && after.1 == before.1,
         "{after:?} after {before:?}"
     );
+
     let watched = loop {
         let revision = put(&channel, "new".to_owned()).await;
         assert!(revision > before.0);
@@ -144,6 +147,7 @@ async fn a_member_without_a_quorum_serves_committed_data() {
     let channel = cluster.channel((leader + 1) % 3);
     fill(&channel).await;
     let before = read(channel.clone()).await.unwrap();
+
     // These log entries prove that the earlier ones are committed.
     for n in 0..3 {
         put(&channel, format!("last{n}")).await;

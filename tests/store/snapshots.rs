@@ -382,6 +382,7 @@ fn a_snapshot_during_writes_is_consistent() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = StoreCluster::new(1);
     let member = start(&mut cluster, kontiki_store).pop().unwrap();
+
     // Each transaction sets both keys to the same value, so they are equal at every revision.
     let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
     let writer = std::thread::spawn({
@@ -421,6 +422,7 @@ fn a_snapshot_during_writes_is_consistent() {
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
     assert!(writer.join().unwrap() > 12);
     assert!(revisions.is_sorted_by(|a, b| a < b), "{revisions:?}");
+
     let mut new = restored(1, &files[3], &[]);
     let restored = start(&mut new, kontiki_store).pop().unwrap();
     assert_eq!(revision_of(&restored), revisions[3]);

@@ -66,6 +66,7 @@ async fn timeouts_widen_until_they_outlast_the_leaders_stalls() {
         .await;
         elections.push(term(&cluster).await > before);
     }
+
     assert_eq!(elections[2..], [false; 4], "{elections:?}");
 }
 
@@ -106,6 +107,7 @@ async fn a_leader_that_stalled_revokes_no_lease_that_its_successor_renewed() {
         }
     };
     stall(&mut cluster, &[leader], beyond_the_ttl).await;
+
     // Whatever the old leader proposed on waking is ahead of this write.
     let put = pb::PutRequest {
         key: "after".into(),

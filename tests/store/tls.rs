@@ -104,12 +104,14 @@ fn clients_need_a_trusted_certificate_that_is_not_revoked() {
         "UnknownIssuer",
     );
     assert_handshake_fails(&cluster, &etcdctl(&url, &ours.ca, Some(&stolen)), "Revoked");
+
     let plain = url.replace("https", "http");
     assert_handshake_fails(
         &cluster,
         &etcdctl(&plain, &ours.ca, None),
         "does not look like a TLS handshake",
     );
+
     // The client verifies the server as well.
     assert_handshake_fails(
         &cluster,
@@ -135,6 +137,7 @@ fn renewed_certificates_are_reloaded_without_a_restart() {
     start(&mut cluster, &flags);
     let url = cluster.client_url(0);
     etcdctl(&url, &old.ca, None).run(&["put", "k", "v"]);
+
     // Ignored until the key matches the certificate.
     let renewed = new.issue("renewed", 2);
     std::fs::copy(&renewed.cert, &own.cert).unwrap();
@@ -165,6 +168,7 @@ fn one_port_serves_plaintext_and_tls() {
         over_tls.starts_with("HTTP/1.1 200 OK\r\n") && over_tls.contains(r#""count":"1""#),
         "{over_tls}"
     );
+
     let over_tcp = http(connect(&plain), "/v3/kv/range", range);
     assert!(
         over_tcp.starts_with("HTTP/1.1 200 OK\r\n") && over_tcp.contains(r#""count":"1""#),
@@ -196,6 +200,7 @@ fn unix_sockets_support_tls() {
         got.starts_with("HTTP/1.1 200 OK\r\n") && got.contains(r#""count":"1""#),
         "{got}"
     );
+
     let plain = UnixStream::connect(&socket).unwrap();
     assert!(
         !http(plain, "/v3/kv/range", "{}").starts_with("HTTP/1.1 200"),
@@ -300,6 +305,7 @@ fn members_accept_only_peers_with_a_trusted_certificate() {
         "{response}"
     );
     assert_eq!(members_of(&untrusted), "");
+
     wait_for(
         "the rejected peer to be logged",
         Duration::from_secs(10),
@@ -331,6 +337,7 @@ fn a_self_signed_certificate_works_as_its_own_ca() {
         flags.push(format!("--{prefix}client-cert-auth"));
     }
     start(&mut cluster, &flags);
+
     assert_eq!(
         etcdctl(&cluster.client_url(0), &own.cert, Some(&own)).run(&["put", "k", "v"]),
         "OK\n"
@@ -396,6 +403,7 @@ fn the_common_name_is_the_user() {
     as_alice.check(&["put", "hers/k", "v"], "OK\n");
     as_alice.refused(&["put", "others/k", "v"], "etcdserver: permission denied");
     as_root(&["put", "others/k", "v"]);
+
     // The gateway ignores the common name, so etcd rejects client certificates there.
     let range = r#"{"key":"aw=="}"#;
     let response = https(
@@ -409,6 +417,7 @@ fn the_common_name_is_the_user() {
         response.starts_with("HTTP/1.1 400 Bad Request\r\n"),
         "{response}"
     );
+
     let ignored = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
     assert!(response.ends_with(ignored), "{response}");
     let health = https(connect(&url), &authority.ca, Some(&alice), "/health", "");
@@ -416,6 +425,7 @@ fn the_common_name_is_the_user() {
         health.starts_with("HTTP/1.1 405"),
         "only the gateway rejects them: {health}"
     );
+
     let file = cluster.path().join("snapshot.db");
     let save = |own: &Certificate, user: &[&str]| {
         let mut command = Command::new(KONTIKI);
@@ -438,11 +448,13 @@ fn the_common_name_is_the_user() {
         text(&succeed(&mut save(&alice, &["--user", "root:pw"])).stdout)
             .starts_with("Snapshot saved at ")
     );
+
     let wrong = refusal(&mut save(&alice, &["--user", "root", "--password", "no"]));
     assert_eq!(
         wrong,
         "kontiki: cannot log in as root: etcdserver: authentication failed, invalid user ID or password\n"
     );
+
     as_root(&["auth", "disable"]);
     let response = https(
         connect(&url),

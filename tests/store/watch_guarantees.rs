@@ -259,6 +259,7 @@ async fn changes_are_delivered_once_in_order_and_atomically() {
         has_compacted |= compact(&cluster, slowest).await;
     }
     assert!(has_compacted, "no compaction was accepted");
+
     await_writes(&shared, 200).await;
     shared.stop.store(true, Ordering::SeqCst);
     let mut acknowledged: BTreeMap<i64, Changes> = BTreeMap::new();

@@ -238,6 +238,7 @@ mod tests {
         };
         assert_eq!(parse("--bench scheduling"), Some(None));
         assert_eq!(parse("--program"), None);
+
         let comparison = parse("--program k put:1 --etcd-bin=e --trials 1")
             .flatten()
             .unwrap();
@@ -272,6 +273,7 @@ mod tests {
             .lines()
             .map(|line| line.split_whitespace().collect())
             .collect();
+
         assert_eq!(lines[1], ["a", "100.0", "110.0", "+10.0", "%", "ns"]);
         assert_eq!(lines[2], ["new", "-", "2.0", "-", "ns"]);
     }

@@ -43,6 +43,7 @@ fn tests_named_in_the_advisories_exist() {
         .flat_map(quoted)
         .collect();
     assert!(tests.len() > 20, "the table's format has changed");
+
     for test in tests {
         assert!(
             code.contains(&format!("fn {test}(")),

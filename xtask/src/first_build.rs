@@ -44,6 +44,7 @@ fn the_tests_reuse_the_build_of_the_program() {
         .concat(),
     );
     let compiled_twice: Vec<&String> = program.difference(&tests).collect();
+
     assert!(
         compiled_twice.is_empty(),
         "a dev-dependency changes the features of {compiled_twice:?}"

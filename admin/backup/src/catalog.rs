@@ -176,6 +176,7 @@ mod tests {
             "manual-web-1_.._x-19700102T000001Z.backup"
         );
         assert_eq!(Name::parse(&name.to_string()), Some(name));
+
         for other in [
             "mine.backup",
             "scheduled-a-19700102T000001Z.backup.part",
@@ -192,6 +193,7 @@ mod tests {
             Name::new(Reason::Scheduled, "a-b", 2),
         ];
         let names = [&foreign[..], &[30, 10, 40, 20].map(scheduled)].concat();
+
         assert_eq!(
             expired(names.clone(), &scheduled(40), 2),
             [10, 20].map(scheduled)

@@ -376,6 +376,7 @@ mod tests {
             "https://s3.example:9000"
         );
         assert!(check_endpoint("http://[::1]:9000/").is_ok());
+
         for endpoint in [
             "",
             "ftp://a",

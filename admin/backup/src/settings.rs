@@ -223,6 +223,7 @@ mod tests {
         for text in ["two words", "two words\n", "\u{feff}two words\r\n"] {
             assert_eq!(read(text).unwrap(), b"two words");
         }
+
         assert_eq!(read("\n"), None);
     }
 }

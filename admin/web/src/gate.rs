@@ -155,6 +155,7 @@ mod tests {
             )
         };
         assert_eq!(ask("", Some("guess"), Some(1000)), Verdict::Unknown);
+
         let Verdict::Welcome(cookie) = ask("", token, Some(1000)) else {
             panic!("the token is refused")
         };

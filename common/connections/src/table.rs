@@ -389,6 +389,7 @@ mod tests {
                 .all(|entered| !has_room_for(&mut table, entered))
         );
         assert!(table.enter(address(102), LATER).0.is_none());
+
         // Closed connections make room for waiting ones.
         open[..3].iter().for_each(|entered| table.leave(entered.id));
         assert!(has_room_for(&mut table, &spare[1]));
@@ -428,6 +429,7 @@ mod tests {
         (0..4).for_each(|_| enter(&mut table, address(1), 0).activity.begin());
         let fifth = enter(&mut table, address(1), LATER);
         assert!(!has_room_for(&mut table, &fifth));
+
         let other = enter(&mut table, address(2), LATER);
         assert!(has_room_for(&mut table, &other));
         let mut table = Table::new(LIMITS);
@@ -458,6 +460,7 @@ mod tests {
             &table.largest_buffer(BUFFERED_MS_MIN).unwrap(),
             &open[1].activity
         ));
+
         open[1].activity.release(300, BUFFERED_MS_MIN);
         assert!(Arc::ptr_eq(
             &table.largest_buffer(BUFFERED_MS_MIN).unwrap(),

@@ -157,6 +157,7 @@ mod tests {
             assert_eq!(parse(text), Ok(Duration::from_nanos(nanoseconds)), "{text}");
             assert_eq!(format(Duration::from_nanos(nanoseconds)), text);
         }
+
         assert_eq!(parse("5m"), Ok(Duration::from_secs(300)));
         assert_eq!(parse("0"), Ok(Duration::ZERO));
         assert_eq!(parse("600000000000ns"), Ok(Duration::from_secs(600)));
@@ -196,6 +197,7 @@ mod tests {
                 "{text}"
             );
         }
+
         assert!(parse("1.2.3s").unwrap_err().starts_with("missing unit"));
         assert_eq!(parse("5").unwrap_err(), "missing unit in duration \"5\"");
         assert_eq!(

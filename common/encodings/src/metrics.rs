@@ -232,6 +232,7 @@ a_total{b=\"c\"} 2097152 7
 # TYPE d gauge
 d 0.5
 ";
+
         assert_eq!(page.into_text(), expected);
     }
 }

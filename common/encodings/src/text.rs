@@ -77,6 +77,7 @@ mod tests {
             decode(b"a\0:\0").unwrap_err().to_string(),
             "line 1 is not text in UTF-8"
         );
+
         for file in [
             &b"\xff\xfea"[..],
             b"\xff\xfe\x00\xd8",

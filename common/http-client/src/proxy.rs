@@ -202,6 +202,7 @@ mod tests {
             ("https_proxy", "secure:3128"),
             ("HTTP_PROXY", "http://u:p@plain/"),
         ];
+
         assert_eq!(
             towards(&variables, "https://r.example"),
             Ok(Some("secure:3128".into()))

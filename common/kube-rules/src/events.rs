@@ -234,6 +234,7 @@ mod tests {
             panic!("the first event is created")
         };
         assert_eq!(event.count, Some(1));
+
         let Write::Repeat { name, patch } = series.next_write(&record("x"), at(101)) else {
             panic!("the second event is a repetition")
         };
@@ -254,6 +255,7 @@ mod tests {
             panic!("the event is created")
         };
         series.forget(&name);
+
         assert!(matches!(
             series.next_write(&record("x"), at(101)),
             Write::Create { .. }

@@ -238,6 +238,7 @@ mod tests {
                 "{network} {address:?}"
             );
         }
+
         assert!(
             parse("10.1.0.0/16").overlaps(parse("10.1.2.0/24"))
                 && parse("10.1.2.0/24").overlaps(parse("10.1.0.0/16"))

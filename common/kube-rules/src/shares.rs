@@ -135,11 +135,13 @@ mod tests {
             ["a", "b", "ab", "ac", "c"].map(|work| start(&mut shares, work)),
             [true, true, false, false, true]
         );
+
         shares.finish(of("c"));
         assert_eq!(shares.pop(), None);
         shares.finish(of("a"));
         assert_eq!(shares.pop(), Some((of("ac"), "ac")));
         assert_eq!(shares.pop(), None);
+
         shares.finish(of("b"));
         assert_eq!(shares.pop(), Some((of("ab"), "ab")));
         assert!(shares.pop().is_none() && shares.queues.is_empty() && shares.running.is_empty());

@@ -338,6 +338,7 @@ mod tests {
         assert_eq!(text.len(), 2 + 64 + 1 + 6 + 1 + 16);
         assert_eq!(format!(" {text}\n").parse(), Ok(token()));
         assert!(!format!("{:?}", token()).contains(&token().secret));
+
         let without_end = &text[..text.len() - 1];
         let other_letters = text.replace(&token().id, "ABCDEF");
         let kubeadms = token().bootstrap();
@@ -361,6 +362,7 @@ mod tests {
         let tomorrow = "2026-01-02T12:00:00Z";
         let servers = kept(&token, Role::Server, Some(tomorrow));
         let agents = kept(&token, Role::Agent, None);
+
         assert_eq!(admit(Some(&servers), secret, Role::Server, now), Ok(()));
         assert_eq!(admit(Some(&servers), secret, Role::Agent, now), Ok(()));
         assert_eq!(admit(Some(&agents), secret, Role::Agent, now), Ok(()));

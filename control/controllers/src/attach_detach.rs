@@ -388,6 +388,7 @@ mod tests {
             after_a_move("ReadWriteMany", mounted("True", 999, "other")),
             ["attach"]
         );
+
         for node in [
             mounted("True", 999, "other"),
             mounted("Unknown", 359, "other"),

@@ -141,6 +141,7 @@ mod tests {
             role("other", &json!({}), &["delete"]),
             aggregated("all", &selectors),
         ]);
+
         assert_eq!(
             simulation.settle(&AggregatedRoles, &Key::cluster("all")),
             ["patch ClusterRole all"]
@@ -174,6 +175,7 @@ mod tests {
         }
         let has =
             |name: &str, verb: &str| verbs(&simulation, name).iter().any(|found| found == verb);
+
         assert!(has("edit", "polish") && has("admin", "polish") && !has("view", "polish"));
         assert!(has("admin", "impersonate") && has("view", "watch") && !has("view", "create"));
     }

@@ -150,6 +150,7 @@ mod tests {
         ];
         let ports = json!([{"port": 80, "protocol": "TCP"}, {"port": 443, "protocol": "TCP"}]);
         let served = json!([{"ip": "192.0.2.1", "ports": ports}]);
+
         assert_eq!(
             planned("kontiki", &Value::Null, &nodes),
             Some(served.clone())

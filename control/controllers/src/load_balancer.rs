@@ -309,6 +309,7 @@ mod tests {
         let nodes = || [node("1", "True"), node("2", "False")];
         let ingress = json!([{"ip": "192.0.2.1", "ipMode": "VIP"}]);
         let with = |service| planned(nodes().into_iter().chain([service]));
+
         assert_eq!(
             with(service("web", "LoadBalancer", 80, &Value::Null)),
             Some(ingress.clone())
@@ -422,6 +423,7 @@ mod tests {
                 "{owner}"
             );
         }
+
         assert_eq!(
             planned([node("1", "False"), service("web", "LoadBalancer", 80, &has)]),
             None,
@@ -453,6 +455,7 @@ mod tests {
             pool::address(&[Network::ipv4([192, 0, 2, 8], 31)], &cluster, service).unwrap()
         };
         let alone = address_of_z(Cluster::default().with([at("z", "9")]));
+
         assert_eq!(
             address_of_z(Cluster::default().with([at("z", "9"), at("a", "10")])),
             alone

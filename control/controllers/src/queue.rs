@@ -209,6 +209,7 @@ mod tests {
         }
         let first = i64::try_from(limits::RETRY_STALE_FIRST.as_millis()).unwrap();
         assert_eq!(delays, [first, 2 * first, 4 * first, 8 * first]);
+
         let (key, _) = queue.pop(now).unwrap();
         queue.done(key, None, now);
         queue.add("a");

@@ -251,6 +251,7 @@ mod tests {
         let leaving = || claim(&json!({"deletionTimestamp": NOW, "finalizers": finalizers}));
         let released = "a/data is unused, [\"x\"]";
         let check = |objects: Vec<Value>| check(Protection::Claims, key.clone(), objects);
+
         assert_eq!(check(vec![leaving()]), released);
         assert_eq!(check(vec![leaving(), pod("n", &of_claim)]), "");
         assert_eq!(check(vec![leaving(), pod("", &of_claim)]), released);

@@ -157,6 +157,7 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(60), follow(wall, &shutdown, run))
             .await
             .unwrap();
+
         assert_eq!(seen, [0, 8, -3]);
     }
 

@@ -427,6 +427,7 @@ mod tests {
         let popped = queue.pop(at(0)).unwrap();
         queue.unschedulable(&popped, queue.cycle(), at(0));
         assert!(queue.pop(at(60)).is_none(), "nothing has changed");
+
         queue.cluster_changed(at(60));
         assert_eq!(queue.pop(at(60)), Some(key("a")));
         queue.unschedulable(&key("a"), queue.cycle(), at(60));
@@ -467,6 +468,7 @@ mod tests {
             );
             queue.claims_changed(|pod| pod.name == "a");
         }
+
         assert_eq!(queue.pop(at(0)), Some(key("a")));
     }
 
@@ -529,6 +531,7 @@ mod tests {
             .into_iter()
             .for_each(|key| queue.add(key, "uid", 0, false, now));
         assert_eq!([queue.pop(now), queue.pop(now)], [Some(other), None]);
+
         queue.remove(&gone);
         queue.add(&high, "uid", 1, false, now);
         queue.binding_ended("slow");

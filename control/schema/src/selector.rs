@@ -318,6 +318,7 @@ mod tests {
         }
         let longest = ["!a"; SELECTOR_TERMS_MAX].join(",");
         assert!(labels(&longest, &web));
+
         for wrong in [
             &*format!("{longest},a"),
             ",",
@@ -376,6 +377,7 @@ mod tests {
         let selector =
             FieldSelector::parse("spec.nodeName=n1,status.phase!=Failed,x=a\\,b").unwrap();
         assert_eq!(selector.pinned("spec.nodeName"), Some("n1"));
+
         let matches = |phase: &'static str| {
             selector.matches(|field| match field {
                 "spec.nodeName" => Some("n1"),

@@ -258,6 +258,7 @@ mod tests {
             assert_eq!(parse(text.as_bytes()), None, "{text}");
         }
         let error = check_keys(&json!({"a": [{"b": 1, RESERVED_KEY: "1"}]})).unwrap_err();
+
         assert!(error.message.ends_with("is reserved"));
         assert!(parse(format!(r#"{{"a":"{RESERVED_KEY}"}}"#).as_bytes()).is_some());
     }

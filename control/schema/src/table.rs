@@ -370,6 +370,7 @@ mod tests {
     #[test]
     fn kinds_are_looked_up_by_group_and_version() {
         let table = Table::get();
+
         assert_eq!(
             table.kind(&Gvk::new("", "v1", "Pod")).unwrap().name,
             "core.v1.Pod"
@@ -402,11 +403,13 @@ mod tests {
             Strategy::Default
         );
         assert!(pod.field("volumes").unwrap().patch.is_retain_keys);
+
         let service = table.named("core.v1.ServiceSpec").unwrap();
         assert_eq!(
             service.field("ports").unwrap().patch.strategy,
             Strategy::MergeBy("port")
         );
+
         let metadata = table.named("meta.v1.ObjectMeta").unwrap();
         assert_eq!(
             metadata.field("finalizers").unwrap().patch.strategy,
@@ -423,6 +426,7 @@ mod tests {
             List::Map(["containerPort".into(), "protocol".into()].into())
         );
         assert_eq!(container.field("args").unwrap().list, List::Atomic);
+
         let port = table.named("core.v1.ContainerPort").unwrap();
         assert_eq!(port.field("protocol").unwrap().default, Some("TCP".into()));
         assert_eq!(
@@ -435,6 +439,7 @@ mod tests {
             List::Set
         );
         assert!(table.named("core.v1.ObjectReference").unwrap().is_atomic);
+
         let volume = table.named("core.v1.PersistentVolumeSpec").unwrap();
         assert_eq!(
             volume.field("claimRef").unwrap().merge,

@@ -432,15 +432,18 @@ mod tests {
             metadata.field("finalizers").unwrap().shape(),
             Shape::Set(_)
         ));
+
         let spec = pod().field("spec").unwrap();
         assert!(matches!(
             spec.field("nodeSelector").unwrap().shape(),
             Shape::Atomic(Container::Object)
         ));
+
         let Shape::ListMap { keys, item } = spec.field("containers").unwrap().shape() else {
             panic!("not a map")
         };
         assert_eq!(keys, [Box::from("name")]);
+
         let Shape::ListMap { item: port, .. } = item.field("ports").unwrap().shape() else {
             panic!("not a map")
         };

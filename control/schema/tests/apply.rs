@@ -130,6 +130,7 @@ fn answers_are_those_of_kubernetes() {
             live = step.get("result").or(live);
         }
     }
+
     assert!(steps > 0, "no answers are recorded");
     assert_eq!(different, 0, "of {steps} answers");
 }

@@ -40,6 +40,7 @@ fn examples_of_all_kinds_survive_both_directions() {
             }
         }
     }
+
     assert!(kinds > 70, "only {kinds} kinds");
     assert_eq!(different, 0);
 }

@@ -34,6 +34,7 @@ mod tests {
         assert!(!pods.any("n1", "a", &|_, _| seen.replace(seen.get() + 1)
             == usize::MAX));
         assert_eq!(seen.get(), 2);
+
         let is_bound = |name| pods.refers_to("n1", Referent::Pod, "a", name);
         pods.erase("a/p4");
         assert_eq!(["p4", "p6", "p8"].map(is_bound), [false, true, false]);

@@ -170,6 +170,7 @@ mod tests {
     fn a_pace_holds_only_in_the_term_of_the_leader_that_chose_it() {
         let choice = |text: &str| Choice::parse(text.as_bytes());
         let stored = choice("7 10").unwrap();
+
         assert_eq!(
             [7, 8].map(|term| stored.pace_in(term)),
             [Pace::SLOWEST, Pace::FASTEST]

@@ -166,6 +166,7 @@ mod tests {
             (1_767_268_800_000_000, 120, "web")
         );
         assert_eq!(decoded.encode(), key);
+
         let value = json!({
             "verb": "updated", "user": "admin", "apiVersion": "apps/v1", "kind": "Deployment", "admissionUs": 7,
             "before": {"spec": {"replicas": 1}}, "after": {"spec": {"replicas": 2}},
@@ -199,6 +200,7 @@ mod tests {
             .encode()
         };
         let keys = [9, 10, 100].map(key);
+
         assert!(keys.is_sorted());
         assert_eq!(last_expired(&keys, 9, 3 * weight(50)), None);
         assert_eq!(last_expired(&keys, 10, 3 * weight(50)), Some(&keys[0]));

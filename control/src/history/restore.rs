@@ -300,6 +300,7 @@ mod tests {
             ("ann", json!({"a": 2})),
             (SCHEDULER, json!({"a": 2, "node": "n"})),
         ];
+
         assert_eq!(undone(&steps, Point::Previous), r#"{"a":1,"node":"n"}"#);
         assert_eq!(undone(&steps, Point::At(1)), r#"{"a":1}"#);
         assert_eq!(undone(&steps, Point::Before(3)), r#"{"a":2}"#);
@@ -322,6 +323,7 @@ mod tests {
         assert_eq!(undone(&steps[..3], Point::Previous), "2");
         assert_eq!(undone(&steps, Point::Previous), "2");
         assert_eq!(undone(&steps, Point::At(1)), "1");
+
         let (present, mut changes) = story(&steps);
         fill_creations(present, &mut changes);
         assert_eq!(

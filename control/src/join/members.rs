@@ -133,11 +133,13 @@ mod tests {
             ),
             Ok(Step::Add)
         );
+
         let both = [first, member(0xb, "", "https://10.0.0.2:2380")];
         assert_eq!(
             step(&both, "b", &urls("https://10.0.0.2:2380")),
             Ok(Step::AlreadyAdded)
         );
+
         let cluster = initial_cluster(&both, "b", &urls("https://10.0.0.2:2380"));
         assert_eq!(cluster, "a=https://10.0.0.1:2380,b=https://10.0.0.2:2380");
         let cluster = initial_cluster(&both, "a", &urls("https://10.0.0.1:2380"));
@@ -155,6 +157,7 @@ mod tests {
                 )
                 .is_empty()
         );
+
         let later = [
             member(1, "a", "a"),
             member(2, "b", "b"),
@@ -177,6 +180,7 @@ mod tests {
             refused.starts_with("the name a is taken by the member at https://10.0.0.1:2380"),
             "{refused}"
         );
+
         let refused = step(&members, "c", &urls("https://10.0.0.1:2380")).unwrap_err();
         assert!(
             refused
@@ -184,6 +188,7 @@ mod tests {
                 .contains("run `kontiki member remove a`"),
             "{refused}"
         );
+
         let seven: Vec<Member> = (0..7)
             .map(|n| member(n, &format!("m{n}"), &format!("https://h{n}:1")))
             .collect();

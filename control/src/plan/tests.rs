@@ -141,6 +141,7 @@ fn a_pod_of_higher_priority_preempts_and_its_victim_finds_no_room() {
     sandbox
         .create(&Resource::DEPLOYMENT, "default", high)
         .unwrap();
+
     expect![[r#"
         Deployment default/high: +[n1] -[] preempted []
         Deployment default/low: +[] -[] preempted [n1]
@@ -160,6 +161,7 @@ fn pods_beyond_a_quota_are_refused() {
     sandbox
         .create(&Resource::DEPLOYMENT, "default", workload("web", 3))
         .unwrap();
+
     expect![[r#"
         Deployment default/web: +[n1 n1] -[] preempted []
         Deployment default/web: a Pod would be refused: pods … is forbidden: exceeded quota: small, requested: requests.cpu=1, used: requests.cpu=2, limited: requests.cpu=2

@@ -218,6 +218,7 @@ mod tests {
                 &json!({"spec": {"nodeName": "a", "volumes": volumes}, "status": {"phase": phase}}),
             )
         };
+
         assert_eq!(wait_s("Running", &[600, 3600]), Some(2880));
         assert_eq!(wait_s("Running", &[1 << 32]), Some(24 * 3600));
         assert_eq!(

@@ -280,6 +280,7 @@ async fn jobs_complete_fail_and_expire() {
         );
     }
     let succeeded = pods(&cluster, "job-name=plain").await.len();
+
     assert_eq!(succeeded, 5, "no surplus pods were created");
 }
 
@@ -376,6 +377,7 @@ async fn a_deleted_namespace_is_emptied_and_removed() {
         namespaces.get_opt("brief").await.unwrap().is_none()
     })
     .await;
+
     assert!(
         pods.list(&all).await.unwrap().items.is_empty()
             && rcs.list(&all).await.unwrap().items.is_empty()
@@ -408,6 +410,7 @@ async fn an_unschedulable_pod_reports_why_and_is_retried() {
         node_of(&cluster.api::<Pod>().get("picky").await.unwrap()) == "n2"
     })
     .await;
+
     assert!(
         reasons(&cluster)
             .await
@@ -477,6 +480,7 @@ async fn an_important_pod_takes_the_place_of_another() {
         node_of(&cluster.api::<Pod>().get("urgent").await.unwrap()) == "n1"
     })
     .await;
+
     assert!(
         cluster
             .api::<Pod>()
@@ -513,6 +517,7 @@ async fn a_pending_pod_is_bound_without_delay() {
     }
     times.sort();
     tracing::info!(fastest = ?times[0], median = ?times[10], slowest = ?times[19], "time from creation to binding");
+
     // A delay in the code would slow down every pod, whereas a busy machine only affects some.
     assert!(
         times[0] < std::time::Duration::from_millis(100),

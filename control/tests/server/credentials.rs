@@ -125,6 +125,7 @@ fn a_token_secret_gets_a_token_and_goes_with_its_account() {
         "jsonpath={.status.userInfo.username}",
     ]);
     assert_eq!(user, "system:serviceaccount:default:robot");
+
     // What Vault and other relying parties do to verify a token.
     let get = |path: &str| -> Value {
         serde_json::from_str(&kubectl.run(&["get", "--user=robot", "--raw", path])).unwrap()
@@ -140,6 +141,7 @@ fn a_token_secret_gets_a_token_and_goes_with_its_account() {
         jwks::Keys::new(&keys).verify(&token).unwrap()["iss"],
         discovery["issuer"]
     );
+
     kubectl.run(&["delete", "serviceaccount", "robot"]);
     cluster.wait("the secret is gone", || {
         !kubectl.succeeds(&["get", "secret", "robot"])

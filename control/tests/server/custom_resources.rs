@@ -77,6 +77,7 @@ fn a_custom_resource_lives_like_a_built_in_one() {
         kubectl.input(WIDGET).run(&["apply", "-f", "-"]),
         "widget.test.io/one created\n"
     );
+
     watching.until("one    red");
     assert_eq!(
         kubectl.input(WIDGET).run(&["apply", "-f", "-"]),
@@ -86,6 +87,7 @@ fn a_custom_resource_lives_like_a_built_in_one() {
         kubectl.run(&["get", "wd"]),
         "NAME   COLOUR   REPLICAS\none    red      1\n"
     );
+
     kubectl.run(&[
         "patch",
         "widget",
@@ -112,6 +114,7 @@ fn a_custom_resource_lives_like_a_built_in_one() {
     let shown = "jsonpath={.metadata.generation} {.spec.replicas} {.status.replicas}";
     assert_eq!(kubectl.run(&["get", "widget", "one", "-o", shown]), "3 3 3");
     assert!(kubectl.run(&["get", "all"]).contains("widget.test.io/one"));
+
     let blue = [
         "get",
         "widgets",
@@ -121,6 +124,7 @@ fn a_custom_resource_lives_like_a_built_in_one() {
         "name",
     ];
     assert_eq!(kubectl.run(&blue), "");
+
     kubectl.run(&["delete", "widget", "one"]);
     assert!(
         kubectl
@@ -142,6 +146,7 @@ fn the_schema_is_enforced() {
     assert!(create("{}").contains("spec.colour: Required value"));
     assert!(create("{colour: red, replicas: 6}").contains("too many"));
     assert!(create("{colour: red, size: 6}").contains(r#"unknown field "spec.size""#));
+
     let unchecked = WIDGET.replace("red", "red, size: 6");
     kubectl
         .input(&unchecked)
@@ -150,10 +155,12 @@ fn the_schema_is_enforced() {
         kubectl.run(&["get", "widget", "one", "-o", "jsonpath={.spec}"]),
         r#"{"colour":"red","replicas":1}"#
     );
+
     let patch = |kind: &str, patch: &str| {
         kubectl.refused(&["patch", "widget", "one", "--type", kind, "-p", patch])
     };
     assert!(patch("merge", r#"{"spec":{"colour":"blue"}}"#).contains("colour is immutable"));
+
     let refused = patch("strategic", r#"{"spec":{"replicas":2}}"#);
     assert!(
         refused.contains("strategic-merge-patch+json is not supported by test.io/v1, Kind=Widget"),
@@ -176,6 +183,7 @@ fn deleting_a_definition_removes_its_objects() {
             .refused(&["create", "-f", "-"])
             .contains("definition is terminating")
     );
+
     kubectl.run(&[
         "patch",
         "widget",
@@ -191,6 +199,7 @@ fn deleting_a_definition_removes_its_objects() {
         "crd/widgets.test.io",
         "--timeout=60s",
     ]);
+
     // kubectl may remember that there was such a kind.
     let unknown = [
         "the server doesn't have a resource type",
@@ -201,6 +210,7 @@ fn deleting_a_definition_removes_its_objects() {
         unknown.iter().any(|message| refused.contains(message)),
         "{refused}"
     );
+
     // Nothing is left for the next definition of the same name.
     kubectl.input(WIDGETS).run(&["create", "-f", "-"]);
     kubectl.run(&[
@@ -218,6 +228,7 @@ fn a_new_version_sees_the_objects_of_the_old_one() {
     let kubectl = cluster.kubectl();
     kubectl.input(WIDGET).run(&["create", "-f", "-"]);
     let output = kubectl.output(&["get", "widgets.v1beta1.test.io", "one", "-o", "yaml"]);
+
     assert!(String::from_utf8_lossy(&output.stdout).contains("apiVersion: test.io/v1beta1"));
     assert!(
         String::from_utf8_lossy(&output.stderr).contains("test.io/v1beta1 Widget is deprecated")

@@ -32,6 +32,7 @@ async fn the_answer_to_a_renewal_announces_a_slower_pace_from_101_nodes_on() {
     };
     futures::future::join_all((0..100).map(node)).await;
     assert_eq!(announced().await, None);
+
     node(100).await;
     eventually("the announcement", async || {
         announced().await.is_some_and(|pace| pace == "2")

@@ -58,6 +58,7 @@ fn objects_can_be_applied_read_updated_and_deleted() {
             kubectl.input(CONFIG).run(&["apply", "-f", "-"]),
             "configmap/settings unchanged\n"
         );
+
         let green = CONFIG.replace("blue", "green");
         assert_eq!(
             kubectl.input(&green).run(&["apply", "-f", "-"]),
@@ -78,6 +79,7 @@ fn objects_can_be_applied_read_updated_and_deleted() {
                 .run(&["get", "cm", "-l", "app=web"])
                 .starts_with("NAME       DATA   AGE\nsettings   1      ")
         );
+
         kubectl.run(&["label", "cm", "settings", "tier=one"]);
         kubectl.run(&["annotate", "cm", "settings", "note=two"]);
         for (kind, patch) in [
@@ -90,6 +92,7 @@ fn objects_can_be_applied_read_updated_and_deleted() {
         let editor = "sed -i s/colour:.*/colour:\\ edited/";
         let edited = succeed(kubectl.line("edit cm settings").env("KUBE_EDITOR", editor));
         assert_eq!(edited.stderr, b"");
+
         let data = kubectl.run(&["get", "cm", "settings", "-o", "jsonpath={.data}"]);
         assert_eq!(data, r#"{"a":"1","b":"2","c":"3","colour":"edited"}"#);
         assert!(
@@ -97,12 +100,14 @@ fn objects_can_be_applied_read_updated_and_deleted() {
                 .run(&["describe", "cm", "settings"])
                 .contains("note: two")
         );
+
         // Newer versions append the namespace.
         assert!(
             kubectl
                 .run(&["delete", "cm", "settings"])
                 .starts_with("configmap \"settings\" deleted")
         );
+
         kubectl.run(&["create", "configmap", "made", "--from-literal", "k=v"]);
         kubectl.run(&[
             "create",
@@ -144,6 +149,7 @@ fn apply_merges_lists_by_key() {
             dry,
             "replicationcontroller/many configured (server dry run)\n"
         );
+
         let containers = || {
             kubectl.run(&[
                 "get",
@@ -154,12 +160,14 @@ fn apply_merges_lists_by_key() {
             ])
         };
         assert_eq!(containers(), "third side main");
+
         kubectl.input(&one).run(&["apply", "-f", "-"]);
         let names: BTreeSet<String> = containers().split(' ').map(str::to_owned).collect();
         assert_eq!(
             names,
             BTreeSet::from(["main".to_owned(), "third".to_owned()])
         );
+
         let path = "jsonpath={.spec.template.spec.containers[?(@.name=='main')].env[*].name}";
         assert_eq!(kubectl.run(&["get", "rc", "many", "-o", path]), "A");
     });
@@ -188,8 +196,10 @@ fn pods_can_be_watched_described_and_scaled() {
                 .contains(ns)
         );
         assert!(kubectl.run(&["describe", "pod", "one"]).contains("Status:"));
+
         let status =
             r#"{"status":{"phase":"Running","conditions":[{"type":"Ready","status":"True"}]}}"#;
+
         // `--subresource` exists since 1.24.
         if kubectl.minor() >= 24 {
             kubectl.run(&[
@@ -212,6 +222,7 @@ fn pods_can_be_watched_described_and_scaled() {
             kubectl.run(&["get", "rc", "many", "-o", "jsonpath={.spec.replicas}"]),
             "3"
         );
+
         kubectl.run(&["get", "all"]);
         kubectl.run(&["delete", "pod", "one"]);
         kubectl.run(&["delete", "rc", "many"]);
@@ -249,6 +260,7 @@ fn discovery_documentation_and_access_reviews_work() {
                 .contains("yes")
         );
         assert!(kubectl.run(&["auth", "can-i", "--list"]).contains("*.*"));
+
         let node = [
             "auth",
             "can-i",
@@ -265,6 +277,7 @@ fn discovery_documentation_and_access_reviews_work() {
             "no - No Object name found\n"
         );
         assert_eq!(kubectl.run(&["get", "--raw", "/readyz"]), "ok");
+
         kubectl.run(&["describe", "ns", ns]);
         let version = kubectl.output(&["version"]);
         assert!(String::from_utf8_lossy(&version.stdout).contains("v1.37.0+kontiki"));
@@ -276,6 +289,7 @@ fn errors_match_kubernetes() {
     each(|kubectl, _| {
         let unknown = POD.replace("spec:", "spec:\n  foo: bar");
         let nameless = POD.replace("name: main, ", "");
+
         // Before 1.27, kubectl validates fields itself, using OpenAPI v2.
         let (unknown_field, no_name) = if kubectl.minor() >= 27 {
             (
@@ -316,6 +330,7 @@ fn errors_match_kubernetes() {
                 .refused(&["delete", "namespace", "default"])
                 .contains("may not be deleted")
         );
+
         kubectl.input(CONFIG).run(&["create", "-f", "-"]);
         assert!(
             kubectl
@@ -345,10 +360,12 @@ fn an_object_is_the_same_without_the_empty_values_that_go_clients_omit() {
             .run(&["apply", "--server-side", "-f-", shown])
     };
     let first = apply();
+
     // The times of managers have whole seconds.
     let start = std::time::Instant::now();
     cluster.wait("the next second", || start.elapsed().as_secs() > 0);
     assert_eq!(apply(), first);
+
     let replaced = kubectl
         .input(&deployment(""))
         .run(&["replace", "-f-", shown]);

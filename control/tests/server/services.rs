@@ -124,6 +124,7 @@ fn a_request_that_waits_for_a_hanging_webhook_ends_at_its_timeout() {
             .0
     };
     cluster.wait("the webhook to be called", || create("200ms") != 201);
+
     assert_eq!((create(".1s100ms"), create("soon")), (504, 400));
 }
 

@@ -47,6 +47,7 @@ async fn create_pod(admin: &Client, name: &str, node: &str, account: &str) -> Va
 async fn nodes_read_secrets_as_soon_as_the_pod_is_bound() {
     let world = World::start().await;
     let admin = world.admin(0).await;
+
     // The second server has not seen the pod yet.
     let agents = [world.agent(0, "a").await, world.agent(1, "a").await];
     for round in 0..20 {
@@ -88,6 +89,7 @@ async fn nodes_read_only_the_secrets_of_ingresses_that_they_serve() {
     for name in ["kontiki", "nginx", "nobody", "kontiki-users", "nginx-users"] {
         create(&admin, secrets, json!({"metadata": {"name": name}})).await;
     }
+
     // The second server has seen neither the Ingresses nor their classes yet.
     let agents = [world.agent(0, "a").await, world.agent(1, "a").await];
     let with_users = |name: &str, secret: &str| {
@@ -644,6 +646,7 @@ async fn access_reviews_agree_with_the_authorizer() {
             .0,
         422
     );
+
     let rules = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
     let answer = create(&agent, rules, json!({"spec": {"namespace": "default"}})).await;
     assert_eq!(answer["status"]["incomplete"], true);

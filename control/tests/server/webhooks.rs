@@ -91,6 +91,7 @@ fn a_webhook_that_cannot_be_reached_fails_the_write_unless_it_is_ignored() {
         refused.contains("failed calling webhook \"test.example.com\": failed to call webhook"),
         "{refused}"
     );
+
     let ignored = webhook.replace(
         "\"sideEffects\"",
         "\"failurePolicy\":\"Ignore\",\"sideEffects\"",
@@ -130,6 +131,7 @@ fn policies_deny_what_violates_them() {
         "--from-literal=a=b",
         "--from-literal=c=d",
     ]);
+
     assert!(
         refused.contains(
             "ValidatingAdmissionPolicy 'small' with binding 'all' denied request: too many keys"
@@ -180,6 +182,7 @@ fn webhooks_see_the_version_that_they_ask_for() {
         "{}",
         String::from_utf8_lossy(&created.stderr)
     );
+
     let path = "jsonpath={.spec.metrics[0].resource.target.averageUtilization}";
     assert_eq!(
         kubectl.run(&["get", "hpa.v2.autoscaling", "web", "-o", path]),
@@ -372,6 +375,7 @@ fn reads_name_a_conversion_webhook_that_cannot_be_reached() {
             "{refused}"
         );
     }
+
     assert_eq!(kubectl.run(&["get", "--raw", "/readyz"]), "ok");
 }
 
@@ -471,6 +475,7 @@ fn an_object_that_a_webhook_renames_is_stored_under_its_new_name() {
     kubectl.run(&["create", "configmap", "name"]);
     kubectl.run(&["get", "configmap", "other"]);
     let refused = kubectl.refused(&["create", "configmap", "namespace"]);
+
     assert!(
         refused.contains("does not match the namespace sent on the request"),
         "{refused}"
@@ -508,6 +513,7 @@ spec: {policyName: calm, validationActions: [Deny]}
     let refused = kubectl
         .input(&autoscaler(5))
         .refused(&["create", "-f", "-"]);
+
     assert!(refused.contains("too eager"), "{refused}");
 }
 

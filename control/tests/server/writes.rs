@@ -41,6 +41,7 @@ async fn deletes_stay_within_a_namespace_and_read_options_from_the_query() {
         .0,
         422
     );
+
     let (_, marked) = delete(&format!("{MAPS}/a?orphanDependents=true")).await;
     assert_eq!(marked["metadata"]["finalizers"], json!(["orphan"]));
     world.stop().await;

@@ -112,6 +112,7 @@ mod tests {
         let role = label("node-role.kubernetes.io/worker=");
         assert!(role.unwrap_err().contains("cannot give itself"));
         assert_eq!(taint(":NoSchedule").err(), qualified_name(""));
+
         for text in ["a=b", "a:Never"] {
             assert!(taint(text).unwrap_err().contains("must end in"));
         }

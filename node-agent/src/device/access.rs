@@ -221,6 +221,7 @@ mod tests {
         }
         let error = resolve("file").unwrap_err().to_string();
         assert!(error.ends_with("not a device node"));
+
         let error = resolve("absent").unwrap_err().to_string();
         assert!(error.contains("absent\": No such file"));
     }

@@ -319,6 +319,7 @@ mod tests {
         sidecar["restartPolicy"] = "Always".into();
         let pod = pod("p", &[container(2), sidecar, container(1)], 2);
         assert_eq!(needed(&pod, GPU), 3);
+
         let mut chooser = Chooser::new(inventory("abcdEf", "f").resources[GPU].free());
         // A plugin may prefer devices that are taken, unhealthy or unknown.
         let preferred = ["f", "E", "x", "d", "d", "c"].map(String::from);
@@ -361,6 +362,7 @@ mod tests {
                 .starts_with("no healthy devices present")
         );
         assert_eq!(shortage("aBc", &[]), None, "the holder is ending");
+
         let obstacle = inventory("aBc", "aB").resources[GPU].obstacle(GPU, &new);
         assert_eq!(
             obstacle.unwrap(),
@@ -382,6 +384,7 @@ mod tests {
             json!(inventory("ab", "a")),
             serde_json::from_str::<Value>(record).unwrap()
         );
+
         let (read, new): (Inventory, _) =
             (serde_json::from_str(record).unwrap(), pod("new", &[], 1));
         assert_eq!(read.counts()[GPU], Count { all: 0, healthy: 0 });

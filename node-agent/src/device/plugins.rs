@@ -234,6 +234,7 @@ mod tests {
                 .to_string()
                 .contains("v1alpha2")
         );
+
         for name in [
             "",
             "cpu",

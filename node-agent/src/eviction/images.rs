@@ -194,6 +194,7 @@ mod tests {
                 serde_json::from_value(pod).unwrap()
             })
             .collect();
+
         assert_eq!(unused(&images, &pods), ["sha256:finished"]);
     }
 
@@ -227,6 +228,7 @@ mod tests {
             let removable = history.observe(images, &unused, Policy::DEFAULT.age_min, now);
             String::from_iter(removable.into_iter().map(|image| image.id))
         };
+
         assert_eq!(observe(0, "ab", "b"), "b");
         assert_eq!(observe(10, "abc", "abc"), "ba");
         assert_eq!(observe(129, "abc", "ac"), "a");

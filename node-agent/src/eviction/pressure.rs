@@ -222,6 +222,7 @@ mod tests {
         }
         let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": plain})).unwrap();
         let message = "Pod was rejected: The node had condition: [MemoryPressure DiskPressure]. ";
+
         assert_eq!(refusal(&pod, &[Memory, Disk]).as_deref(), Some(message));
     }
 }

@@ -192,12 +192,14 @@ mod tests {
         assert!(access.is_open_to(&[other.clone(), one.clone()]));
         assert!(!access.is_open_to(&[]) && !access.is_open_to(std::slice::from_ref(&other)));
         assert!(!access.is_open_to(&[credential("on", "esecret")]));
+
         access.extend(Access::of(Some(&other)));
         assert!(
             access.is_open_to(&[one])
                 && access.is_open_to(std::slice::from_ref(&other))
                 && !access.is_open_to(&[])
         );
+
         // An anonymous pull proves that the image is public, for good.
         access.extend(Access::of(None));
         access.extend(Access::of(Some(&other)));
@@ -271,6 +273,7 @@ mod tests {
                 .map(|c| c.username.clone())
                 .collect()
         };
+
         assert_eq!(names("r.example/team/app"), ["r.example/team", "r.example"]);
         assert_eq!(names("r.example/other/app"), ["r.example"]);
         assert_eq!(names("debian"), ["https://index.docker.io/v1/"]);

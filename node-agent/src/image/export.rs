@@ -290,6 +290,7 @@ mod tests {
         crate::image::layer::unpack(file, copy.path()).unwrap();
         let list = "stat -c '%N %F %a %u:%g %h' * d/*; cat hard";
         assert_eq!(shell(copy.path(), list), shell(original.path(), list));
+
         for (path, name) in attributes {
             assert_eq!(
                 rustix::fs::getxattr(copy.path().join(path), name, &mut [0_u8]),

@@ -58,6 +58,7 @@ mod tests {
         };
         assert_eq!(locate("a.example/app:1").unwrap(), "b.example:5000/a/app:1");
         assert_eq!(locate("a.example.org/app:1"), None);
+
         for invalid in [
             "a.example",
             "a.example=https://b.example",

@@ -213,6 +213,7 @@ mod tests {
             .map(covers),
             [true, true, false]
         );
+
         let error = TrustedKey::new("team", KEY).unwrap_err();
         assert!(error.contains("neither * nor REGISTRY"), "{error}");
     }

@@ -442,6 +442,7 @@ mod tests {
         assert!(
             !files.memory_volume_dir("u3", "secret").exists() && files.log_dir(&pod("u3")).exists()
         );
+
         std::fs::create_dir_all(files.memory_volume_dir("u3", "secret")).unwrap();
         files.remove_pod(&pod("u1")).unwrap();
         files.remove_unknown("u2").unwrap();
@@ -475,6 +476,7 @@ mod tests {
         for name in ["", ".", "..", "../pods", "pvc-2/a", "/"] {
             assert_invalid(files.remove_persistent(name));
         }
+
         assert_eq!(
             std::fs::read_to_string(dir.path().join("outside")).unwrap(),
             "kept"
@@ -505,6 +507,7 @@ mod tests {
             std::fs::write(logs.join(name), "").unwrap();
         }
         assert_eq!(files.newest_attempt(&pod, "c"), Some(2));
+
         files.prune_logs(&pod, "c", 2);
         let mut names = Directory::open(&logs).unwrap().names().unwrap();
         names.sort();
@@ -520,9 +523,11 @@ mod tests {
             .set_len(1 << 40)
             .unwrap();
         assert_eq!(read_start(&path, 4096).len(), 4096, "the file is larger");
+
         std::fs::rename(&path, dir.path().join("target")).unwrap();
         std::os::unix::fs::symlink("target", &path).unwrap();
         assert!(read_start(&path, 4096).is_empty());
+
         let error = write_text(&path, "x").unwrap_err();
         assert_eq!(error.raw_os_error(), Some(libc::ELOOP));
         std::fs::remove_file(&path).unwrap();

@@ -273,6 +273,7 @@ mod tests {
             check(container(0, ended, json!({})), true),
             Err("previous terminated container \"c\" in pod \"p\" not found".into())
         );
+
         let creating = container(
             0,
             json!({"waiting": {"reason": "ContainerCreating"}}),
@@ -299,6 +300,7 @@ mod tests {
         )
         .unwrap();
         let since = Some("2026-01-01T00:00:00Z".parse().unwrap());
+
         assert_eq!(
             found,
             LogOptions {

@@ -228,6 +228,7 @@ mod tests {
             (text.as_str(), fake.sizes.lock().as_slice()),
             ("in", &[(80, 25)][..])
         );
+
         fake.stdout.write_all(b"out").await.unwrap();
         // Another process keeps `stdout` open.
         fake.exit.send(3).unwrap();

@@ -303,6 +303,7 @@ mod tests {
             echoed,
             [data("", true), data("7", false), data("hi", false)]
         );
+
         FramedWrite::new(write, Codec::default())
             .close()
             .await

@@ -229,6 +229,7 @@ mod tests {
             rates(&report(Some(sample(10, 5, 5)))),
             (Some(1000), Some(500), json!("10.000s"))
         );
+
         let without_pods = Sample {
             pods: Vec::new(),
             ..sample(10, 5, 5)

@@ -235,6 +235,7 @@ mod tests {
             }),
             "one\ntw"
         );
+
         let since = Some("2026-01-01T00:00:02Z".parse().unwrap());
         assert_eq!(
             filtered(LogOptions {
@@ -243,6 +244,7 @@ mod tests {
             }),
             "\nthree\n"
         );
+
         let stamped = filtered(LogOptions {
             timestamps: true,
             ..LogOptions::default()

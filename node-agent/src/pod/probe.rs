@@ -87,6 +87,7 @@ mod tests {
             .into_iter()
             .map(|result| counter.add(result))
             .collect();
+
         assert_eq!(
             verdicts,
             [

@@ -98,6 +98,7 @@ mod tests {
         assert_eq!(of(&new), expected);
         assert_eq!(of(&old), expected);
         assert_eq!(of(&Secret::default()), []);
+
         let by_hand =
             r#"{"r.example": {"auth": "dTpw\nOnE", "username": "old", "password": "old"}}"#;
         assert_eq!(of(&secret(".dockercfg", by_hand)), expected);

@@ -143,6 +143,7 @@ mod tests {
         });
         let status = json!({"conditions": [{"type": "Ready", "status": "True"}], "podIPs": [{"ip": "10.0.0.3"}]});
         let patch = patch(status, stored);
+
         assert_eq!(
             patch["conditions"][1],
             json!({"type": "PodResizePending", "$patch": "delete"})

@@ -163,6 +163,7 @@ mod tests {
                 .follow(later, seconds(now_s))
                 .map(|fence| fence.deadline.as_secs())
         };
+
         assert_eq!(deadline(0, lease(1, 13), 10), Some(13), "renewed");
         assert_eq!(deadline(0, lease(1, 10), 10), None, "expired");
         assert_eq!(

@@ -324,6 +324,7 @@ mod tests {
             names(&spec(json!({"hostname": "h"})), "web-0", "ns", &node()).0,
             "h"
         );
+
         let overridden =
             spec(json!({"hostname": "h", "subdomain": "s", "hostnameOverride": "any.name"}));
         assert_eq!(
@@ -334,11 +335,13 @@ mod tests {
             names(&spec(json!({"hostNetwork": true})), "web-0", "ns", &node()).0,
             "node-1"
         );
+
         let long = format!("{}-b", "a".repeat(62));
         assert_eq!(
             names(&spec(json!({})), &long, "ns", &node()).0,
             "a".repeat(62)
         );
+
         let (short, full) = names(&spec(json!({"subdomain": "s"})), "web-0", "ns", &node());
         assert_eq!(
             (short.as_str(), full.as_deref()),
@@ -375,6 +378,7 @@ mod tests {
     #[test]
     fn dns_policies() {
         let of = |value| resolv_conf(&spec(value), "ns", &node(), &["10.96.0.10".into()]).0;
+
         expect![[r#"
             search ns.svc.cluster.local svc.cluster.local cluster.local example.org
             nameserver 10.96.0.10
@@ -426,6 +430,7 @@ mod tests {
             assert_eq!(of("ClusterFirst", text), of("ClusterFirst", ""), "{text}");
         }
         let text = "search a. . a b ;c\nnameserver ::1\nnameserver ::1\noptions ndots:1 edns0\noptions ndots:2\n";
+
         assert_eq!(
             of("Default", text),
             "search a b\nnameserver ::1\noptions edns0 ndots:2\n"

@@ -60,6 +60,7 @@ mod tests {
         for (text, expected) in cases {
             assert_eq!(milli(text), Some(expected), "{text}");
         }
+
         assert_eq!(units("64Mi"), Some(64 << 20));
         assert_eq!(units("1.5Gi"), Some(3 << 29));
         assert_eq!(units("100m"), Some(1));

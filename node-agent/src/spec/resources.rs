@@ -372,6 +372,7 @@ mod tests {
             ),
             QosClass::Burstable
         );
+
         let zero_requests = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "0", "memory": "0"}});
         assert_eq!(of(zero_requests), QosClass::Burstable);
         assert_eq!(of(json!({"requests": {"cpu": "0"}})), QosClass::BestEffort);
@@ -400,6 +401,7 @@ mod tests {
             (both.memory_limit_bytes, both.cpu_limit_milli),
             (Some(256 << 20), Some(2000))
         );
+
         let one = pod_amounts(&spec(json!([limited, {"name": "b"}]), json!([])));
         assert_eq!(
             (one.memory_limit_bytes, one.memory_request_bytes),
@@ -425,11 +427,13 @@ mod tests {
             memory_limit_bytes: Some(128 << 20),
         };
         assert_eq!(limited, expected);
+
         let unlimited = with_overhead(json!({}));
         assert_eq!(
             (unlimited.cpu_request_milli, unlimited.cpu_limit_milli),
             (Some(250), None)
         );
+
         let best_effort = PodSpec {
             overhead: overhead(),
             ..spec(json!([{"name": "c"}]), json!([]))
@@ -465,6 +469,7 @@ mod tests {
             ),
             -997
         );
+
         for (class, score) in [
             ("", 1000),
             ("system-cluster-critical", 1000),
@@ -493,6 +498,7 @@ mod tests {
             )
         };
         assert_eq!(of_sidecar(&spec), 800);
+
         spec.resources = serde_json::from_value(json!({"requests": {"memory": "400"}})).unwrap();
         assert_eq!(of_sidecar(&spec), 700);
     }

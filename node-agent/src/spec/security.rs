@@ -250,6 +250,7 @@ mod tests {
                 groups: vec![8, 9]
             }
         );
+
         let overridden = check(
             json!({"runAsUser": 1, "runAsGroup": 2, "fsGroup": 3, "supplementalGroups": [4, 3]}),
             json!({"runAsUser": 5}),
@@ -311,6 +312,7 @@ mod tests {
             )
             .is_ok()
         );
+
         let many = image(1, 1, (0..1 << 17).collect());
         assert_eq!(
             check(json!({}), json!({}), many),
@@ -330,6 +332,7 @@ mod tests {
                 .unwrap_err()
                 .to_string()
         };
+
         assert_eq!(
             error(json!({}), named.clone()),
             "container has runAsNonRoot and image has non-numeric user (app), cannot verify user is non-root \
@@ -361,6 +364,7 @@ mod tests {
             ImageUser::default(),
         );
         assert_eq!(unmasked, Err(SecurityError::Unmasked));
+
         let pod = pod_with(json!({"containers": [], "hostUsers": false}));
         let container = json!({"name": "c", "securityContext": {"procMount": "Unmasked"}});
         let container: Container = serde_json::from_value(container).unwrap();
@@ -394,6 +398,7 @@ mod tests {
                 && plain.capabilities.contains("SYS_ADMIN")
                 && !plain.capabilities.contains("KILL")
         );
+
         let privileged =
             check(json!({}), json!({"privileged": true}), ImageUser::default()).unwrap();
         assert!(
@@ -402,6 +407,7 @@ mod tests {
                 && privileged.capabilities == CapabilitySet::all()
         );
         assert_eq!(privileged.seccomp, Seccomp::Unconfined);
+
         let localhost =
             json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "x.json"}});
         assert_eq!(

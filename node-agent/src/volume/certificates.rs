@@ -173,6 +173,7 @@ mod tests {
             let status = json!({"conditions": [condition], "certificateChain": pem("AAAA"), "beginRefreshAt": "1970-01-01T00:00:00Z"});
             verdict(&serde_json::from_value(status).unwrap())
         };
+
         assert_eq!(status("Seen"), None);
         assert_eq!(
             status("Denied"),

@@ -342,6 +342,7 @@ mod tests {
                 is_new: false
             })
         );
+
         let host = json!({"hostPath": {"path": "/x", "type": "Directory"}});
         assert_eq!(
             found(host),
@@ -350,6 +351,7 @@ mod tests {
                 type_: "Directory".into()
             })
         );
+
         let table = [
             (json!({"flocker": {}}), "a type that Kubernetes has retired"),
             (

@@ -132,6 +132,7 @@ mod tests {
         ]
         .map(PathBuf::from)
         .into();
+
         assert_eq!(
             points,
             MountPoints {

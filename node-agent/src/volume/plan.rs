@@ -619,6 +619,7 @@ mod tests {
             let mounts = mounts(&container, |_| Some(location.clone()), &[]).unwrap();
             mounts.into_iter().map(|mount| mount.read_only).collect()
         };
+
         assert_eq!(
             is_read_only(VolumeLocation::ReadOnly("/x".into())),
             [true, true]
@@ -647,6 +648,7 @@ mod tests {
             .into_iter()
             .map(|mount| (mount.source, mount.read_only))
             .collect();
+
         assert_eq!(
             sources,
             [

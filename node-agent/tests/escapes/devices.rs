@@ -98,6 +98,7 @@ fn changing_a_device_node_does_not_affect_the_node() {
         let node_modes =
             || names.map(|name| std::fs::metadata(format!("/dev/{name}")).unwrap().mode());
         let before = node_modes();
+
         // The sticky bit has no effect on a device, so this is harmless if it reaches the node.
         let script = "for file in /proc/self/fd/0 /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty; do
                 chmod 1666 $file || exit 1; done; ls -l /dev/null";
@@ -112,6 +113,7 @@ fn changing_a_device_node_does_not_affect_the_node() {
             outcome.code == 0 && outcome.output.starts_with("crw-rw-rwT"),
             "{outcome:?}"
         );
+
         for pod in Pod::ALL {
             let use_them = "head -c 1 /dev/zero /dev/urandom | wc -c; echo x > /dev/null; cat /dev/stdin | wc -c; \
                             (echo x > /dev/full) 2>&1; echo y > /dev/stdout; echo z > /dev/stderr";

@@ -211,6 +211,7 @@ fn a_command_on_its_way_into_a_container_has_nothing_to_steal() {
             done; done; } 2>/dev/null | /bin/awk -F ' -> ' 'NF > 1 && !seen[$2]++ { print $2; fflush() }'";
         let mut plan = pods.shell(Pod::Default, watch);
         plan.capabilities = CapabilitySet::default().with("SYS_PTRACE").unwrap();
+
         // Commands search 2,000 folders before their `execve`, so there is time to see them.
         plan.env = vec![format!("PATH={}/bin", "/n:".repeat(2_000))];
         let log = plan.log_path.clone();
@@ -239,6 +240,7 @@ fn a_command_on_its_way_into_a_container_has_nothing_to_steal() {
             seen.clone().any(|link| link == shim),
             "the log has another format:\n{log}"
         );
+
         let is_harmless = |link: &&str| {
             ["/", "/bin/busybox", "/dev/null", shim].contains(link)
                 || link.starts_with("pipe:")
@@ -268,6 +270,7 @@ fn a_container_that_stops_every_new_process_does_not_block_its_shim() {
         });
         let mut commands = futures::future::join_all(commands);
         wait_until("a stopped command", has_stopped_one).await;
+
         // One that was stopped before its `execve` never reports its start.
         let _started = tokio::time::timeout(Duration::from_millis(500), &mut commands).await;
         pods.node.kill(Pod::Default.uid(), "c").await;

@@ -95,6 +95,7 @@ fn a_pod_cannot_change_or_spoof_the_network() {
             attack("grep @ /proc/net/unix", ""),
         ])
         .await;
+
         // A pod that sends router advertisements would become the gateway of hosts that accept them
         // (CVE-2020-10749).
         if Path::new("/proc/sys/net/ipv6").exists() {
@@ -109,6 +110,7 @@ fn a_pod_cannot_change_or_spoof_the_network() {
                 .await;
             assert_eq!(outcome.output, "0\n");
         }
+
         // `ping` must work, the reason why NET_RAW is a default capability.
         let outcome = pods.run_script(Pod::Default, "ping -c 1 127.0.0.1").await;
         assert_eq!(outcome.code, 0, "{outcome:?}");

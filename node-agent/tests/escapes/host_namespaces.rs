@@ -108,6 +108,7 @@ fn sysctls_of_a_pod_do_not_affect_the_node() {
         );
         pods.node.start("own-sysctls", plan).await;
         pods.node.exit().await;
+
         assert_eq!(
             (pods.node.log("own-sysctls").as_str(), read()),
             ("123\n77\n", before)

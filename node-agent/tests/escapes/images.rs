@@ -102,6 +102,7 @@ fn mount_points_behind_links_stay_in_the_container() {
             .runtime
             .start_container(Pod::Default.uid(), plan)
             .await;
+
         assert!(is_untouched(&victim));
     });
 }

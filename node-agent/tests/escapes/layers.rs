@@ -56,6 +56,7 @@ fn local_users_cannot_access_image_files() {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap()
     };
     open(directory.path());
+
     // With the modes that `kontiki image` of an older release used.
     let images = directory.path().join("images");
     std::fs::create_dir_all(images.join("layers")).unwrap();
@@ -76,6 +77,7 @@ fn local_users_cannot_access_image_files() {
         0o4755,
         "containers need the mode"
     );
+
     let started = Command::new(layer.join("id"))
         .uid(65534)
         .gid(65534)
@@ -84,11 +86,13 @@ fn local_users_cannot_access_image_files() {
         started.unwrap_err().kind(),
         std::io::ErrorKind::PermissionDenied
     );
+
     let device = std::fs::symlink_metadata(layer.join("disk")).unwrap();
     assert!(
         !device.file_type().is_block_device() && device.rdev() == 0,
         "device nodes of an image are not created on the node"
     );
+
     for part in ["", "layers", "staging"] {
         assert_eq!(
             std::fs::metadata(images.join(part)).unwrap().mode() & 0o777,

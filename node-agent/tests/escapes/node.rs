@@ -32,6 +32,7 @@ fn a_pod_does_not_keep_the_nodes_file_systems_busy() {
         let disk = pods.node.directory.join("disk");
         std::fs::create_dir(&disk).unwrap();
         rustix::mount::mount("none", &disk, "tmpfs", MountFlags::empty(), None).unwrap();
+
         // Private, so that unmounting does not propagate to copies.
         rustix::mount::mount_change(&disk, MountPropagationFlags::PRIVATE).unwrap();
         let shim = pods

@@ -19,6 +19,7 @@ fn a_command_cannot_lead_through_a_descriptor_of_the_shim() {
     from_both_pods(|mut pods| async move {
         let program = program_of_the_node(&pods);
         let directory = program.trim_end_matches("/program");
+
         // More descriptors than a shim has open. `PATH` tries them all with a single start.
         let path: Vec<String> = (0..64)
             .map(|descriptor| format!("/proc/self/fd/{descriptor}/{directory}"))

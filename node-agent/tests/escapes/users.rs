@@ -83,6 +83,7 @@ fn root_in_a_pod_with_its_own_users_is_nobody_on_the_node() {
             panic!("{log}")
         };
         assert!(first >= 1 << 19 && first % 65536 == 0, "{first}");
+
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         for name in ["Uid", "Gid"] {
             let ids = status
@@ -95,6 +96,7 @@ fn root_in_a_pod_with_its_own_users_is_nobody_on_the_node() {
                 "{name}"
             );
         }
+
         // Commands that join it are no more powerful.
         let argv = ["sh", "-c", "id -u; cat /proc/self/uid_map; tty"]
             .map(str::to_owned)
@@ -106,17 +108,20 @@ fn root_in_a_pod_with_its_own_users_is_nobody_on_the_node() {
         };
         let mut session = node.runtime.exec("users", "c", request).await.unwrap();
         let mut text = String::new();
+
         // The end of a terminal may be reported as an error.
         let _ = session.stdout.read_to_string(&mut text).await;
         assert_eq!(
             text.split_whitespace().collect::<Vec<_>>(),
             ["0", "0", &first.to_string(), "65536", "/dev/pts/0"]
         );
+
         // Another pod has other users.
         assert!(create(&node, "others", false).await);
         let plan = powerful(&node, "others", "cat /proc/self/gid_map");
         let other = output(&mut node, "others", plan).await;
         assert!(!other.contains(&first.to_string()), "{first}: {other}");
+
         node.kill("users", "c").await;
         node.exit().await;
     });
@@ -199,8 +204,10 @@ fn files_belong_to_the_pods_users_in_it_and_keep_their_ids_on_disk() {
         let expected = "/bin/busybox 0 0\n/v/root 0 0\n/v/web 33 33\n/m 0 0\n/dev/null 0 0\n/dev/pts 65534 65534\n\
                         /dev/shm 0 0\n/etc 0 0\n/v/new 33 40\n/m/new 0 0\n/sys/class/net/lo\n2\n";
         assert_eq!(text, expected);
+
         let new = std::fs::metadata(volume.join("new")).unwrap();
         assert_eq!((new.uid(), new.gid()), (33, 40));
+
         // Users that the pod does not have.
         let mut plan = node.shell("users", "true");
         plan.user = UserPlan {

@@ -87,6 +87,7 @@ fn volumes_made_of_objects_cannot_be_changed() {
                 );
             }
         }
+
         assert!(
             !write_atomically(&path, &settings("blue"), None).unwrap(),
             "the volume is unchanged"
@@ -195,6 +196,7 @@ fn users_of_the_node_cannot_reach_what_pods_write() {
             json!({"mountPath": "/v"}),
         );
         assert_eq!(pods.run(Pod::Default, plan).await.code, 0);
+
         let program = path.join("shell");
         assert_eq!(std::fs::metadata(&program).unwrap().mode() & 0o7777, 0o4755);
         let started = Command::new(&program)
@@ -282,6 +284,7 @@ fn a_sub_path_does_not_follow_links_out_of_its_volume() {
             assert_eq!(error.stage, Stage::Mount, "{name}: {error:?}");
         }
         secret.assert_untouched();
+
         assert!(!pods.node.directory.join("made").exists());
     });
 }
@@ -357,6 +360,7 @@ fn bind_mounted_files_cannot_be_replaced() {
             [b'x'; 4096],
             "only the start is read"
         );
+
         write_text(&hosts, "127.0.0.1 localhost\n").unwrap();
         assert_eq!(
             std::fs::read_to_string(&hosts).unwrap(),
@@ -371,6 +375,7 @@ fn deleting_a_hostile_volume_does_not_touch_the_node() {
         let secret = Secret::new(&pods);
         let path = pods.node.directory.join("v");
         make_empty_dir(&path, None).unwrap();
+
         // 100 nested directories with names of 200 bytes exceed PATH_MAX, which relative steps
         // allow.
         let script = "cd /v; ln -s $NODE link; ln -s $NODE/secret file; ln -s ../node relative; mkfifo fifo; ln link hard
@@ -384,6 +389,7 @@ fn deleting_a_hostile_volume_does_not_touch_the_node() {
         );
         let outcome = pods.run(Pod::Default, plan).await;
         assert_eq!(outcome.code, 0, "{outcome:?}");
+
         remove_tree(&path).unwrap();
         assert!(!path.exists());
         secret.assert_untouched();

@@ -220,6 +220,7 @@ async fn plain_http_goes_to_the_proxy_and_only_to_hosts_that_allow_it() {
         distinct(&log)[0],
         "GET http://registry.test/v2/team/app/manifests/1"
     );
+
     let error = pull(dir.path(), &json!({"registry.test": plain}), &proxy)
         .await
         .unwrap_err();
@@ -227,6 +228,7 @@ async fn plain_http_goes_to_the_proxy_and_only_to_hosts_that_allow_it() {
         error.contains("http://storage.test/") && error.contains("plainHttp"),
         "{error}"
     );
+
     let error = pull(dir.path(), &json!({}), &proxy).await.unwrap_err();
     assert!(error.contains("set plainHttp"), "{error}");
 }

@@ -84,6 +84,7 @@ async fn the_registries_file_has_mirrors_and_passwords_for_all_pods() {
         error.contains("not found; mirror") && error.contains("401"),
         "{error}"
     );
+
     let image = open("secret")
         .pull(&empty.name("one:1"), &login(mirror.address(), "guess"))
         .await

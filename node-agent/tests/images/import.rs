@@ -153,13 +153,16 @@ fn the_callers_name_overrides_the_one_in_the_file() {
     let fixture = fixture();
     fixture.import(&with(REF_NAME, "debian:12"), None).unwrap();
     assert!(fixture.find("docker.io/library/debian:12").is_some());
+
     fixture
         .import(&with(REF_NAME, "ignored:1"), Some("mine"))
         .unwrap();
     assert!(fixture.find("mine").is_some() && fixture.find("ignored:1").is_none());
+
     // A bare tag is not a name.
     let error = fixture.import(&with(REF_NAME, "latest"), None).unwrap_err();
     assert!(error.to_string().contains("has no name"), "{error}");
+
     let error = fixture
         .import(
             &with(REF_NAME, "a:1"),
@@ -167,6 +170,7 @@ fn the_callers_name_overrides_the_one_in_the_file() {
         )
         .unwrap_err();
     assert!(matches!(error, ImportError::Name { .. }), "{error}");
+
     let error = fixture
         .import(&with(REF_NAME, "a:1"), Some("Not A Name"))
         .unwrap_err();
@@ -180,6 +184,7 @@ fn the_image_for_this_platform_is_imported() {
         Artifact::one_file("file", b"foreign"),
     );
     let nested = index(&[("s390x", &foreign), (arch(), &ours)]);
+
     // Without the foreign blobs, like tools that copy a single platform.
     let mut blobs = ours.blobs();
     blobs.push(nested.clone());
@@ -238,6 +243,7 @@ fn several_images_keep_their_own_names() {
     let error = fixture
         .import(&layout(&blobs, &root), Some("both:1"))
         .unwrap_err();
+
     assert!(error.to_string().contains("several images"), "{error}");
     assert_eq!(
         fixture.import(&layout(&blobs, &root), None).unwrap().len(),
@@ -264,10 +270,12 @@ fn a_docker_archive_is_imported_under_its_tags() {
         ["docker.io/library/app:1", "example.org/app:stable"]
     );
     assert_eq!(std::fs::read(found.layers[1].join("two")).unwrap(), b"2");
+
     let error = fixture
         .import(&docker_archive(&artifact, &[]), None)
         .unwrap_err();
     assert!(error.to_string().contains("has no name"), "{error}");
+
     fixture
         .import(&docker_archive(&artifact, &[]), Some("named:1"))
         .unwrap();
@@ -293,6 +301,7 @@ fn a_root_filesystem_becomes_an_image_of_one_layer() {
         assert!(error.to_string().contains("needs a name"), "{error}");
     }
     ids.dedup();
+
     assert_eq!(ids.len(), 1, "the same content is the same image");
     assert_eq!(fixture.store.list().unwrap().len(), 1);
 }
@@ -336,6 +345,7 @@ fn corrupt_files_are_rejected_and_leave_nothing_behind() {
     let fixture = fixture();
     let error = fixture.import(&files, None).unwrap_err();
     assert!(error.to_string().contains("corrupt"), "{error}");
+
     let mut files = docker_archive(&artifact, &["app:1"]);
     files[1].1 = gzip(&tar(&[("one", b"other")]));
     let error = fixture.import(&files, None).unwrap_err();

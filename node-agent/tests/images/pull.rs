@@ -60,6 +60,7 @@ async fn a_tag_is_pulled_with_its_configuration_and_layers_in_order() {
     let artifact = Artifact::new(&[lower, upper]);
     fixture.registry.push("app:1", &artifact);
     let image = fixture.pull("app:1").await.unwrap();
+
     assert_eq!(image.id, artifact.id());
     assert_eq!(image.repo_tags, [fixture.registry.name("app:1")]);
     assert_eq!(
@@ -129,6 +130,7 @@ async fn a_digest_is_pulled_and_found_again() {
             .id,
         image.id
     );
+
     // A tag beside a digest is ignored, since the registry did not resolve it.
     fixture
         .pull(&format!("app:old@{}", artifact.digest()))
@@ -165,6 +167,7 @@ async fn the_image_for_this_platform_is_chosen_from_an_index() {
             digest(&both)
         )]
     );
+
     let error = fixture.pull("app:foreign").await.unwrap_err();
     assert!(
         matches!(&error, PullError::Refused(text) if text.contains("no match for platform")),
@@ -197,6 +200,7 @@ async fn a_repeated_layer_is_stacked_once() {
         &Artifact::new(&[empty.clone(), file, empty.clone()]),
     );
     let image = fixture.pull("app:1").await.unwrap();
+
     assert_eq!(
         image.layers.len(),
         2,
@@ -217,6 +221,7 @@ async fn concurrent_pulls_of_one_reference_are_coalesced() {
             .iter()
             .all(|image| image.as_ref().unwrap().id == artifact.id())
     );
+
     for key in [
         "team/app:1".to_owned(),
         artifact.id(),
@@ -224,6 +229,7 @@ async fn concurrent_pulls_of_one_reference_are_coalesced() {
     ] {
         assert_eq!(fixture.registry.served(&key), 1, "{key}");
     }
+
     // The next pull resolves the tag again, but downloads no layer.
     fixture.pull("app:1").await.unwrap();
     assert_eq!(fixture.registry.served("HEAD team/app:1"), 1);
@@ -330,6 +336,7 @@ async fn a_failed_pull_resumes_with_the_layers_it_has() {
     fixture.pull("app:1").await.unwrap_err();
     fixture.registry.clear_faults();
     fixture.pull("app:1").await.unwrap();
+
     assert_eq!(fixture.registry.served(&good_blob), 1);
 }
 
@@ -473,6 +480,7 @@ async fn a_wrong_password_does_not_fail_a_concurrent_pull_with_the_right_one() {
         fixture.store.pull(&name, &right)
     );
     assert!(matches!(wrong, Err(PullError::Refused(_))));
+
     right.unwrap();
     assert!(
         !format!("{:?}", credential("hidden")).contains("hidden"),
@@ -500,6 +508,7 @@ async fn the_target_of_a_redirect_gets_no_credentials() {
         .pull(&fixture.registry.name("app:1"), &[credential])
         .await
         .unwrap_err();
+
     assert!(matches!(error, PullError::Refused(_)), "{error:?}");
     assert_eq!(
         ["stolen", "anonymous"].map(|key| fixture.registry.served(key)),
@@ -542,6 +551,7 @@ async fn a_document_that_is_both_index_and_manifest_is_refused() {
         .registry
         .tag("app:1", &serde_json::to_vec(&both).unwrap());
     let error = fixture.pull("app:1").await.unwrap_err();
+
     assert!(
         matches!(&error, PullError::Failed(text) if text.contains("both an index and a manifest")),
         "{error:?}"
@@ -556,6 +566,7 @@ async fn a_wrong_layer_size_is_rejected() {
         Layer::new(&[("two", b"x")], gzip),
     ]);
     let mut manifest: serde_json::Value = serde_json::from_slice(&artifact.manifest).unwrap();
+
     // Their sum overflows an i64.
     manifest["layers"]
         .as_array_mut()
@@ -569,6 +580,7 @@ async fn a_wrong_layer_size_is_rejected() {
         matches!(&error, PullError::Failed(text) if text.contains("in the manifest")),
         "{error:?}"
     );
+
     // No check for leftovers, since the other layer may still be unpacking.
     assert!(fixture.store.list().await.is_empty());
 }
@@ -649,6 +661,7 @@ fn shutdown_does_not_wait_for_a_stalled_registry() {
     waiting
         .recv_timeout(std::time::Duration::from_secs(10))
         .unwrap();
+
     assert_eq!(entries(&dir.path().join("staging")), 0);
 }
 

@@ -66,6 +66,7 @@ async fn a_stored_private_image_still_needs_credentials() {
         .pull(&registry.name("app"), std::slice::from_ref(&right))
         .await
         .unwrap();
+
     assert!(matches!(
         store.pull(&registry.name("app"), &[]).await,
         Err(PullError::Refused(_))

@@ -56,6 +56,7 @@ fn a_process_sees_changes_by_another() {
         );
         assert_eq!(agent.find(&reference(&name)).unwrap(), Some(image));
     }
+
     assert!(command.remove(&reference("app:0"), &[].into()).unwrap());
     assert_eq!(agent.find(&reference("app:0")).unwrap(), None);
     assert_eq!(agent.list().unwrap().len(), 19);
@@ -84,6 +85,7 @@ fn concurrent_changes_are_not_lost() {
         .list()
         .unwrap()
         .remove(0);
+
     assert_eq!(image.repo_tags.len(), 20);
     assert_eq!(entries(&dir.path().join("layers")), 1);
 }
@@ -97,6 +99,7 @@ fn removing_the_last_name_deletes_unused_layers() {
     add(&store, &with("one"), "one:1");
     add(&store, &with("one"), "one:again");
     let two = add(&store, &with("two"), "two:1");
+
     assert!(store.remove(&reference("one:1"), &[].into()).unwrap());
     assert_eq!(
         (
@@ -134,6 +137,7 @@ fn a_name_moves_to_the_newer_image() {
         old.layers[0].is_dir(),
         "running containers still need the old layers"
     );
+
     // The old image has no name left, so the next removal deletes it.
     store.remove(&reference("absent:1"), &[].into()).unwrap();
     store.remove(&reference("app:1"), &[].into()).unwrap();
@@ -151,10 +155,12 @@ fn a_removal_keeps_layers_that_are_being_added() {
     let layer = agent.add_layer(&tar(&[("new", b"x")])[..], None).unwrap();
     let staged = agent.unpack(&tar(&[("newer", b"x")])[..]).unwrap();
     assert!(command.remove(&reference("app:1"), &[].into()).unwrap());
+
     ImageStore::open(dir.path()).unwrap();
     assert!(agent.has_layer(&layer.diff_id));
     let newer = agent.keep(staged, None).unwrap();
     assert!(agent.has_layer(&newer.diff_id));
+
     drop(guard);
     command.remove(&reference("app:1"), &[].into()).unwrap();
     assert_eq!(
@@ -285,6 +291,7 @@ fn stacked_layers_apply_whiteouts() {
         "replaced/new",
         "top",
     ];
+
     assert_eq!(Mounted::new(&image).paths(), expected);
 }
 
@@ -395,6 +402,7 @@ fn new_implied_directories_inherit_the_group_of_a_set_group_id_parent() {
             .map(|it| (it.mode() & 0o7777, it.gid()))
             .unwrap()
     };
+
     assert_eq!(
         ["lower/a", "lower/a/b", "lower/a/c"].map(of),
         [(0o755, 0o2770), (0o755, 0), (0o755, 0)]

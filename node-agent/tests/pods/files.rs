@@ -30,6 +30,7 @@ fn volumes_below_a_config_map_stay_mounted_when_it_changes() {
         let run = run(node, spec);
         wait_until("the first line", || !run.log("c").is_empty()).await;
         *run.api.color.lock() = Some("red");
+
         // A new label refreshes the volumes at once.
         let mut pod = (*run.pod).clone();
         pod.metadata.labels = Some([("new".to_owned(), "label".to_owned())].into());
@@ -58,6 +59,7 @@ fn paths_may_be_relative_missing_or_dangling() {
         });
         let run = run(node, spec);
         run.until_phase("Succeeded").await;
+
         assert_eq!(run.log("c"), "/tmp\ncommand-demo\nsesame\n");
         assert_eq!(
             run.api.status.lock()["containerStatuses"][0]["state"]["terminated"]["message"],

@@ -207,6 +207,7 @@ fn tearing_a_node_down_never_enters_a_mounted_share() {
         }
         fs::write(data.join("file"), "").unwrap();
         rustix::mount::mount_bind(&data, &target).unwrap();
+
         // The removal may rename the directories above it.
         let mount = fs::File::open(&target).unwrap();
         let result = node.runtime.tear_down().await;
@@ -216,6 +217,7 @@ fn tearing_a_node_down_never_enters_a_mounted_share() {
         )
         .unwrap();
         assert!(data.join("file").exists(), "{result:?}");
+
         let error = result.unwrap_err().to_string();
         assert!(
             error.starts_with("cannot remove cgroups and run directory"),

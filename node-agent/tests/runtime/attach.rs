@@ -19,6 +19,7 @@ fn attached_clients_read_new_output_and_the_log_has_all() {
         let mut writer = node.runtime.attach("a1", "c", true).await.unwrap();
         let reader = node.runtime.attach("a1", "c", false).await.unwrap();
         assert!(reader.stdin.is_none());
+
         let mut stdin = writer.stdin.take().unwrap();
         stdin.write_all(b"one\ntwo\n").await.unwrap();
         drop(stdin);
@@ -58,6 +59,7 @@ fn stdin_stays_open_for_the_next_client() {
             session.stdin = None;
             assert_eq!(finish(session).await.1, "");
         }
+
         assert_eq!(node.log("a2"), "got one\ngot two\n");
     });
 }
@@ -71,6 +73,7 @@ fn a_terminal_is_shared_by_its_clients() {
         node.start("a3", plan).await;
         let mut session = node.runtime.attach("a3", "c", true).await.unwrap();
         assert!(session.stderr.is_none());
+
         session.control.resize(101, 17);
         session
             .stdin
@@ -101,10 +104,12 @@ fn a_slow_client_loses_nothing() {
         let gone = node.runtime.attach("a4", "c", false).await.unwrap();
         let mut stdin = session.stdin.take().unwrap();
         stdin.write_all(b"go\n").await.unwrap();
+
         // The container cannot finish while this client does not read.
         wait_until("the log's growth", || node.log("a4").len() > 60_000).await;
         drop(gone);
         assert!(node.events.try_recv().is_err());
+
         let (exit, stdout, _) = finish(session).await;
         assert_eq!((exit.code, stdout.lines().count()), (0, 200_001));
         assert!(stdout.ends_with("200000\nend\n"));

@@ -55,9 +55,11 @@ fn output_and_exit_code_of_a_command_in_a_container_are_returned() {
             .await
             .unwrap();
         assert!(session.stdin.is_none());
+
         let (exit, stdout, stderr) = finish(session).await;
         assert_eq!((exit.code, exit.signal), (3, None));
         assert_eq!((stdout.as_str(), stderr.as_str()), ("hello\n", "oops\n"));
+
         let (exit, ..) = finish(
             node.runtime
                 .exec("e1", "c", shell("kill -9 $$"))
@@ -88,6 +90,7 @@ fn stdin_reaches_the_command_until_it_is_closed() {
         stdin.shutdown().await.unwrap();
         let (exit, stdout, _) = finish(session).await;
         assert_eq!((exit.code, stdout.as_str()), (0, "1048576\nend\n"));
+
         let (_, stdout) = run(&node.runtime, "e2", "cat; readlink /proc/self/fd/0").await;
         assert_eq!(stdout, "/dev/null\n");
     });
@@ -144,6 +147,7 @@ fn a_terminal_has_a_size_and_echoes() {
         };
         let mut session = node.runtime.exec("e4", "c", request).await.unwrap();
         assert!(session.stderr.is_none());
+
         session.control.resize(132, 43);
         session
             .stdin
@@ -189,6 +193,7 @@ fn a_command_is_killed_with_its_process_group() {
         session.control.kill();
         let (exit, stdout, _) = finish(session).await;
         assert_eq!((exit.signal, stdout.as_str()), (Some(9), ""));
+
         let hanging = node
             .runtime
             .run("e6", "c", ["sleep", "997"].map(str::to_owned).to_vec());
@@ -197,6 +202,7 @@ fn a_command_is_killed_with_its_process_group() {
                 .await
                 .is_err()
         );
+
         let (_, left) = run(
             &node.runtime,
             "e6",
@@ -248,6 +254,7 @@ fn commands_that_cannot_start_are_explained() {
             error.to_string().contains("no command specified"),
             "{error}"
         );
+
         let error = node
             .runtime
             .exec("e7", "other", shell("true"))
@@ -270,6 +277,7 @@ fn a_container_exits_although_commands_run_in_it() {
         node.kill("e8", "c").await;
         assert_eq!(finish(session).await.0.signal, Some(9));
         assert_eq!(node.exit().await.1.code, 137);
+
         let error = node
             .runtime
             .exec("e8", "c", shell("true"))
@@ -329,6 +337,7 @@ fn a_restarted_agent_can_run_commands_in_containers() {
             "while ! test -e /survived; do sleep 0.02; done",
         )
         .await;
+
         assert_eq!(code, 0);
     });
 }
@@ -367,6 +376,7 @@ fn ports_are_reached_through_the_pods_loopback_interface() {
             .unwrap_err()
             .to_string();
         let refused = "connection refused";
+
         assert_eq!(
             error,
             format!(

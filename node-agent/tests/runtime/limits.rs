@@ -191,6 +191,7 @@ fn fork_fails_at_the_pids_limit() {
             ..CgroupLimits::default()
         };
         let (exit, log) = node.run("forks", plan).await;
+
         assert!(
             exit.code != 0 && log.contains("can't fork") && !log.contains("all"),
             "{exit:?} {log}"
@@ -210,6 +211,7 @@ fn a_container_sees_its_own_cgroup_as_the_root() {
         };
         let (_, log) = node.run("view", plan).await;
         assert_eq!(log.lines().next(), Some("/"), "{log}");
+
         if is_unified() {
             assert!(
                 log.contains("\n77\n") && log.contains("Read-only file system"),
@@ -256,6 +258,7 @@ fn an_oom_kill_ends_the_whole_container() {
             ..CgroupLimits::default()
         };
         let (exit, log) = node.run("whole", plan).await;
+
         assert!(
             exit.oom && exit.code == 137 && !log.contains("survived"),
             "{exit:?} {log}"
@@ -286,6 +289,7 @@ fn an_oom_kill_spares_other_containers_of_the_pod() {
             key.name == "greedy" && exit.oom && exit.code == 137,
             "{key:?} {exit:?}"
         );
+
         let status = std::fs::read_to_string(format!("/proc/{}/status", neighbour.pid)).unwrap();
         assert!(status.contains("State:\tS"), "{status}");
         node.stop("shared", "c", Duration::ZERO).await;

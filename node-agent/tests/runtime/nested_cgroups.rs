@@ -38,6 +38,7 @@ fn pods_get_their_limits_when_the_agent_runs_in_a_container() {
             Err(std::io::Error::last_os_error())
         }
     };
+
     // SAFETY: `enter` only makes system calls.
     let output = unsafe { command.pre_exec(enter) }.output().unwrap();
     std::fs::write(container.join("cgroup.kill"), "1").unwrap();
@@ -49,6 +50,7 @@ fn pods_get_their_limits_when_the_agent_runs_in_a_container() {
         String::from_utf8_lossy(&output.stdout).contains(" 1 passed"),
         "{output:?}"
     );
+
     let executor = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()

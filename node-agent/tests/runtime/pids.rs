@@ -26,6 +26,7 @@ fn an_ephemeral_container_sees_the_processes_of_its_target() {
             (error.stage, &*error.message),
             (Stage::Plan, "container \"c\" is not running")
         );
+
         node.start("debugged", target).await;
         node.start("debugged", plan).await;
         let (key, exit) = node.exit().await;
@@ -49,12 +50,14 @@ fn the_containers_of_a_pod_can_share_their_processes() {
         node.start("shared", observer(&node, "shared")).await;
         let (key, exit) = node.exit().await;
         let log = node.log("shared");
+
         // The first process belongs to no container, and has nothing of the node.
         assert!(
             log.contains("\nsleep 1000 \n") && log.contains("/proc/1/root: Permission denied"),
             "{log}"
         );
         assert_eq!((&*key.name, exit.code), ("observer", 1), "{log}");
+
         node.kill("shared", "c").await;
         assert_eq!(node.exit().await.0.name, "c");
     });

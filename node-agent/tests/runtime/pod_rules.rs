@@ -189,15 +189,18 @@ fn policies_decide_about_connections_between_pods() {
         cluster.set("db", Some(&only("web")));
         cluster.reaches("web", "db");
         assert!(cluster.datagram_returns("web", "db", TIMEOUT));
+
         cluster.is_cut_off("api", "db");
         assert!(!cluster.datagram_returns("api", "db", SILENCE_TIMEOUT));
         assert!(
             !answers(&mut open, SILENCE_TIMEOUT),
             "a connection that is no longer allowed"
         );
+
         // Answers return, although nobody may connect to the database from there.
         cluster.reaches("db", "api");
         cluster.reaches("web", "api");
+
         // The pod itself and its node are always free.
         cluster
             .connect("db", IpAddr::from([127, 0, 0, 1]), PORT, TIMEOUT)
@@ -249,6 +252,7 @@ fn connections_survive_changes_that_do_not_concern_them() {
         survives("fewer policies");
         cluster.set("db", Some(&only("api")));
         assert!(!answers(&mut open, SILENCE_TIMEOUT));
+
         cluster.set("db", None);
         cluster.rules.remove().unwrap();
         cluster.reaches("api", "db");

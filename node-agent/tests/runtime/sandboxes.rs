@@ -32,6 +32,7 @@ fn only_the_volume_paths_of_a_read_only_root_are_writable() {
             .chain(&["/", "/all", "/etc", "/new", "/proc"])
             .map(Into::into)
             .collect();
+
         assert_eq!(node.run("p", plan).await.1, "/etc/passwd\n/new/x\n");
     });
 }
@@ -69,6 +70,7 @@ fn qos_classes_weigh_what_their_pods_request() {
         }
         assert_weight("besteffort", "2", "1");
         assert_weight("burstable", "3000", "115");
+
         node.runtime
             .resize("a", limits(500), Vec::new())
             .await
@@ -98,12 +100,14 @@ fn only_a_plain_pod_takes_the_spare_sandbox() {
         })
         .await;
         assert!(spare.exists());
+
         let plain = SandboxPlan {
             hostname: "mine".into(),
             ..SandboxPlan::plain("plain".into())
         };
         let ip = node.create(plain).await.ip.unwrap();
         assert!(!spare.exists());
+
         let script = "hostname; ip -4 address show eth0 | grep -o 'inet [0-9.]*'";
         node.start("plain", node.shell("plain", script)).await;
         assert_eq!(node.exit().await.0.pod_uid, "plain");

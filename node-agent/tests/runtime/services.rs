@@ -135,11 +135,14 @@ fn connections_are_spread_over_the_endpoints() {
         let (a, b, spec) = (server(b'a'), server(b'b'), spec(&json!({})));
         cluster.set(&spec, &[a, b]);
         assert_eq!(answers(80), "ab");
+
         let mut open: Vec<TcpStream> = (0..20).map(|_| connect(80).unwrap()).collect();
         cluster.set(&spec, &[b]);
         assert_eq!(answers(80), "b");
+
         let still: BTreeSet<u8> = open.iter_mut().map(ask).collect();
         assert_eq!(still.len(), 2, "open connections keep their endpoints");
+
         // As a restarted agent does.
         let mut rules = ServiceRules::new("br-test", &Family::BOTH);
         rules.replace(&cluster.table.elements()).unwrap();
@@ -185,9 +188,11 @@ fn a_client_keeps_its_endpoint() {
         cluster.set(&spec, &[a, b]);
         let first = answers(80);
         assert_eq!(first.len(), 1, "{first}");
+
         let (other, letter) = if first == "a" { (b, "b") } else { (a, "a") };
         cluster.set(&spec, &[other]);
         assert_eq!(answers(80), letter);
+
         cluster.set(&spec, &[a, b]);
         assert_eq!(answers(80), letter, "it stays with its new endpoint");
     });
@@ -208,6 +213,7 @@ fn node_ports_are_open_on_all_addresses_of_the_node() {
             );
         }
         cluster.set(&json!({"clusterIP": "None"}), &[]);
+
         assert_eq!(
             TcpStream::connect("127.0.0.1:30080").unwrap_err().kind(),
             ErrorKind::ConnectionRefused
@@ -292,6 +298,7 @@ fn one_change_among_thousands_of_services_is_fast() {
             .collect();
         single.sort_unstable();
         println!("all at once: {all:?}, one change: {:?}", single[10]);
+
         assert!(single[10] < Duration::from_millis(50), "{single:?}");
     });
 }

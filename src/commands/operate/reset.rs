@@ -350,6 +350,7 @@ mod tests {
         )
         .unwrap();
         delete(server.path(), kontiki_admin::layout::SERVER).unwrap();
+
         assert_eq!(
             (entries(outside.path()), server.path().exists()),
             (files[2..].to_vec(), false)

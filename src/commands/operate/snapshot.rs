@@ -401,9 +401,11 @@ mod tests {
             text(&status, Format::Simple).unwrap(),
             "ae6b9c0c, 4, 3, 20 kB, 3.6.0"
         );
+
         let json =
             r#"{"hash":2926287884,"revision":4,"totalKey":3,"totalSize":20480,"version":"3.6.0"}"#;
         assert_eq!(text(&status, Format::Json).unwrap(), json);
+
         let table = "\
 +----------+----------+------------+------------+---------+
 |   HASH   | REVISION | TOTAL KEYS | TOTAL SIZE | VERSION |

@@ -445,6 +445,7 @@ mod tests {
             jwt(SignMethod::Rs256, None, Some(RSA)).unwrap_err(),
             KeyError::Public("RS256")
         );
+
         let mismatch = jwt(SignMethod::Es256, Some(EC), Some(RSA_PUBLIC));
         assert_eq!(mismatch.unwrap_err(), KeyError::Mismatch);
     }

@@ -186,6 +186,7 @@ mod tests {
             ttl: Duration::from_millis(3_723_500),
         };
         assert_eq!(jwt, Ok(TokenProvider::Jwt(options)));
+
         let TokenProvider::Jwt(plain) =
             TokenProvider::parse("jwt,sign-method=HS256,priv-key=s,colour=red").unwrap()
         else {

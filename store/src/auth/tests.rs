@@ -191,6 +191,7 @@ fn a_request_is_covered_by_the_union_of_grants() {
             .is_ok();
         assert_eq!(may, expected, "delete {key:?} {end:?}");
     }
+
     assert_eq!(state.may_read(&state.by("root"), b"\0", b"\0"), Ok(()));
 }
 
@@ -199,12 +200,14 @@ fn the_whole_key_space_can_be_granted_and_revoked() {
     let mut state = enabled(vec![permit("r", Access::Read, "\0", "\0")]);
     let may = |state: &AuthState| state.may_read(&state.by("alice"), b"\0", b"\0");
     assert_eq!(may(&state), Ok(()));
+
     state.run(revoke("r", "\0", "\0")).unwrap();
     assert_eq!(may(&state), Err(AuthError::PermissionDenied));
     assert_eq!(
         state.run(revoke("r", "\0", "\0")),
         Err(AuthError::PermissionNotGranted)
     );
+
     // Roles add up; deleting one removes its grants.
     state.all(vec![
         role_add("s"),
@@ -212,6 +215,7 @@ fn the_whole_key_space_can_be_granted_and_revoked() {
         permit("s", Access::Read, "m", "\0"),
     ]);
     assert_eq!(may(&state), Err(AuthError::PermissionDenied));
+
     state.run(grant_role("alice", "s")).unwrap();
     assert_eq!(may(&state), Ok(()));
     state.run(role_delete("s")).unwrap();
@@ -337,6 +341,7 @@ fn every_part_of_a_command_needs_permission() {
         assert_eq!(may(&state.by("root")).is_ok(), !members_own, "{command:?}");
     }
     let off = AuthState::default();
+
     assert_eq!(
         off.permit(&Caller::Anonymous, &Command::Auth(role_add("x")), &leases),
         Ok(())
@@ -366,6 +371,7 @@ fn a_caller_with_an_old_auth_revision_is_refused() {
             Err(AuthError::OldRevision)
         );
     }
+
     // As in etcd, administration is judged by the current state alone.
     assert_eq!(state.require_root(&root), Ok(()));
     assert_eq!(
@@ -386,15 +392,18 @@ fn enabling_requires_root_which_then_cannot_be_removed() {
         state.run(AuthCommand::Enable),
         Err(AuthError::RootUserMissing)
     );
+
     state.run(user_add("root")).unwrap();
     assert_eq!(
         state.run(AuthCommand::Enable),
         Err(AuthError::RootRoleMissing)
     );
+
     state.all(vec![grant_role("root", "root"), role_add("root")]);
     let revision = state.revision();
     state.all(vec![AuthCommand::Enable, AuthCommand::Enable]);
     assert_eq!(state.revision(), revision);
+
     for command in [
         user_delete("root"),
         revoke_role("root", "root"),
@@ -404,6 +413,7 @@ fn enabling_requires_root_which_then_cannot_be_removed() {
     }
     state.all(vec![AuthCommand::Disable, AuthCommand::Disable]);
     assert_eq!(state.revision(), revision + 1);
+
     state.all(vec![
         revoke_role("root", "root"),
         role_delete("root"),
@@ -489,6 +499,7 @@ fn a_second_grant_on_a_range_replaces_the_first() {
         shown,
         expected.map(|(access, key, end)| (access, text(key), text(end)))
     );
+
     let root = state.permissions_of("root").unwrap();
     let everything = authpb::Permission {
         perm_type: Access::Readwrite.into(),
@@ -503,6 +514,7 @@ fn a_second_grant_on_a_range_replaces_the_first() {
 fn users_may_view_themselves_and_their_own_roles() {
     let state = enabled(vec![]);
     let alice = state.by("alice");
+
     assert_eq!(state.may_see_user(&alice, "alice"), Ok(()));
     assert_eq!(
         state.may_see_user(&alice, "root"),
@@ -550,6 +562,7 @@ fn a_token_needs_a_password_verified_at_the_current_revision() {
         Err(AuthError::OldRevision)
     );
     assert_eq!(state.run(assign("x", revision)), Err(AuthError::Failed));
+
     let options = Some(authpb::UserAddOptions { no_password: true });
     let silent = pb::AuthUserAddRequest {
         name: "silent".to_owned(),
@@ -561,6 +574,7 @@ fn a_token_needs_a_password_verified_at_the_current_revision() {
         state.run(assign("silent", revision + 1)),
         Err(AuthError::NoPasswordUser)
     );
+
     state.run(AuthCommand::Disable).unwrap();
     assert_eq!(
         state.run(assign("alice", revision + 2)),
@@ -611,6 +625,7 @@ fn errors_have_the_texts_that_clients_compare() {
         AuthError::UserEmpty.as_cancel_reason(),
         "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
     );
+
     for (place, error) in AuthError::all().iter().enumerate() {
         assert_eq!(usize::from(error.number()), place);
         assert_eq!(AuthError::from_number(error.number()), Some(*error));

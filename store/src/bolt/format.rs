@@ -189,6 +189,7 @@ mod tests {
         };
         let mut bytes = meta.encode();
         assert_eq!(Meta::decode(&bytes).unwrap(), meta);
+
         bytes[40] ^= 1;
         assert!(
             Meta::decode(&bytes)
@@ -196,6 +197,7 @@ mod tests {
                 .to_string()
                 .contains("checksum")
         );
+
         bytes[..4].reverse();
         assert!(
             Meta::decode(&bytes)

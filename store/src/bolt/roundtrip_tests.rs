@@ -187,6 +187,7 @@ fn a_bumped_revision_survives_another_export() {
     };
     let (_dir, mut state, imported) = restored(&file, &changes);
     assert_eq!((imported.revision, imported.compact_revision), (1003, 1003));
+
     while state.compact_step() {}
     let dir = tempfile::tempdir().unwrap();
     let checkpoint = dir.path().join("copy");
@@ -200,6 +201,7 @@ fn a_bumped_revision_survives_another_export() {
         status(&Db::open(&again[..]).unwrap()).unwrap().revision,
         1003
     );
+
     let unchanged = Changes {
         applied: mark().applied(),
         ..Changes::default()
@@ -259,6 +261,7 @@ fn the_file_has_all_of_etcds_buckets() {
             ..Changes::default()
         },
     );
+
     assert_eq!(
         state.reader().lease_keys(LeaseId(5)),
         Some((60, Vec::new()))
@@ -308,11 +311,13 @@ fn invalid_records_are_reported_with_their_revision() {
         import_error(&file_of(&[(b"nonsense", b"")], &none)),
         "not etcd's data: bucket \"key\": nonsense is not a revision"
     );
+
     let error = import_error(&file_of(&[(&revision, b"\xff")], &none));
     assert!(
         error.starts_with("not etcd's data: bucket \"key\": revision 5/0 "),
         "{error}"
     );
+
     let kv = kontiki_api::mvccpb::KeyValue {
         key: "a".into(),
         mod_revision: 6,
@@ -359,6 +364,7 @@ fn users_and_roles_are_imported() {
             && auth.user("alice").is_some()
             && auth.role("r").is_some()
     );
+
     drop(state);
     let engine = Engine::open(&engine::generation_path(dir.path(), 1), OPTIONS).unwrap();
     assert_eq!(AuthRecords::read(&engine).unwrap(), given);

@@ -240,6 +240,7 @@ mod tests {
             (stamp, Kind::Delete)
         );
         assert_eq!(parse_revision(KEY, &key[..17]).unwrap(), (stamp, Kind::Put));
+
         for wrong in [
             &key[..16],
             b"\0\0\0\0\0\0\x01\x02-\0\0\0\0\0\0\0\x03",
@@ -265,6 +266,7 @@ mod tests {
             String::from_utf8(value).unwrap(),
             r#"{"id":10276657743932975437,"peerURLs":["http://localhost:2380"],"name":"default","clientURLs":["http://localhost:2379"]}"#
         );
+
         let state = conf_state(&[one]);
         assert_eq!(
             String::from_utf8(state).unwrap(),
@@ -295,6 +297,7 @@ mod tests {
                 back.take(bucket, &key, &value).unwrap();
             }
         }
+
         assert_eq!(back, contents);
         assert!(
             AuthRecords::default()

@@ -210,6 +210,7 @@ fn a_cycle_of_pages_is_detected() {
         .filter(|id| PageHeader::decode(&file[id * PAGE_SIZE..]).unwrap().flags == BRANCH)
         .collect();
     assert!(branches.len() > 2);
+
     for id in &branches {
         let child = branches.iter().find(|other| other != &id).unwrap();
         let at = id * PAGE_SIZE + PAGE_HEADER + 8;

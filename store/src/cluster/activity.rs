@@ -99,6 +99,7 @@ mod tests {
             "this process started four seconds ago"
         );
         assert!(activity.is_stable(A, s(5)));
+
         activity.observe(s(10), [(A, heard(s(10))), (B, heard(s(10)))]);
         assert!(activity.is_stable(A, s(10)));
         assert!(
@@ -106,6 +107,7 @@ mod tests {
             "active since 10 s"
         );
         assert!(activity.is_stable(B, s(15)));
+
         activity.observe(s(20), [(A, heard(s(10))), (B, heard(s(20)))]);
         assert!(!activity.is_active(A));
         activity.observe(s(21), [(A, heard(s(21)))]);
@@ -127,12 +129,14 @@ mod tests {
         let mut activity = Activity::default();
         activity.observe(s(10), [(A, heard(s(10)))]);
         assert!(activity.is_stable(A, s(10)));
+
         let disconnected = Contact {
             is_connected: false,
             ..heard(s(10))
         };
         activity.observe(s(10), [(A, disconnected)]);
         assert!(!activity.is_active(A) && !activity.is_stable(A, s(10)));
+
         activity.observe(s(12), [(A, heard(s(12)))]);
         assert!(
             activity.is_active(A) && !activity.is_stable(A, s(16)) && activity.is_stable(A, s(17))

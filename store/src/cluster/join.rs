@@ -201,6 +201,7 @@ mod tests {
                 flag: 1
             })
         );
+
         let other = find(&list, &[urls(&[9]), urls(&[2])], &urls(&[2]));
         assert_eq!(other, Err(JoinError::Unmatched(MemberId(1), urls(&[1]))));
         assert!(
@@ -243,6 +244,7 @@ mod tests {
         let flag = [texts(&["http://A.example:2380"]), own.clone()];
         let names: Vec<String> = host_names(&list, &flag).into_iter().collect();
         assert_eq!(names, ["a.example", "b", "b.example"]);
+
         let mut known = Addresses::new();
         let mut know = |name: &str, addresses: &[&str]| {
             known.insert(
@@ -264,6 +266,7 @@ mod tests {
         assert_eq!(know("a.example", &["10.0.0.9", "10.0.0.1"]), unmatched(2));
         assert_eq!(know("b.example", &["fd00::3"]), unmatched(2));
         assert_eq!(know("b.example", &["fd00::2"]), Ok(MemberId(2)));
+
         let other_port = [
             flag[0].clone(),
             texts(&["http://b.example:2", "https://10.0.0.2:2380"]),

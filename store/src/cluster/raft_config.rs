@@ -254,6 +254,7 @@ mod tests {
             is_pending(&parse_table("1 2"), &parse_raft("1 | 2")),
             "its promotion is pending"
         );
+
         check("1 2", "1 | 2", &[2], Some(Step::PromoteLearners(ids("2"))));
         check(
             "1 2 3",

@@ -295,6 +295,7 @@ mod tests {
             super::check(&table, promote(2), false, &known),
             Err(StoreError::LearnerNotReady)
         );
+
         known.matched.insert(MemberId(2), 900);
         assert_eq!(super::check(&table, promote(2), true, &known), Ok(()));
         let (table, _) = cluster("1 2- 3- 4L");

@@ -187,16 +187,19 @@ mod tests {
             table.add(&member(3, false), 1),
             Err(StoreError::MemberExists)
         );
+
         let same_url = pb::Member {
             peer_ur_ls: vec![url(9), url(2)],
             ..member(4, false)
         };
         assert_eq!(table.add(&same_url, 1), Err(StoreError::PeerUrlExists));
+
         table.add(&member(4, true), 1).unwrap();
         assert_eq!(
             table.add(&member(5, true), 1),
             Err(StoreError::TooManyLearners)
         );
+
         table.add(&member(5, true), 2).unwrap();
         assert_eq!(table.get(MemberId(4)).unwrap().name, "");
     }
@@ -205,6 +208,7 @@ mod tests {
     fn a_removed_id_is_never_reused() {
         let mut table = three();
         table.remove(MemberId(2)).unwrap();
+
         assert_eq!(table.remove(MemberId(2)), Err(StoreError::MemberNotFound));
         assert_eq!(table.remove(MemberId(9)), Err(StoreError::MemberNotFound));
         assert_eq!(
@@ -251,6 +255,7 @@ mod tests {
             table.update(MemberId(4), &[url(1)]),
             Err(StoreError::PeerUrlExists)
         );
+
         table.update(MemberId(4), &[url(4), url(41)]).unwrap();
         let expected = pb::Member {
             name: "d".to_owned(),

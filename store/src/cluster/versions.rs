@@ -151,6 +151,7 @@ mod tests {
                 ..NEW
             },
         );
+
         assert_eq!(
             OLD.negotiate(distant),
             Err(Incompatible::OwnProtocol { needed, newest })

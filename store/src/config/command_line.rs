@@ -102,6 +102,7 @@ mod tests {
         for line in ["-name a", "--name a", "-name=a", "--name=a"] {
             assert_eq!(parsed(line).unwrap().values.text("name"), "a", "{line}");
         }
+
         assert_eq!(
             parsed("--name= --data-dir=a=b")
                 .unwrap()
@@ -156,6 +157,7 @@ mod tests {
         for line in ["--help", "-h", "--name a -help", "--name a -h --nonsense"] {
             assert!(parsed(line).unwrap().help, "{line}");
         }
+
         assert_eq!(
             parsed("start").unwrap().positional.as_deref(),
             Some("start")

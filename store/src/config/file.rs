@@ -174,6 +174,7 @@ socket-options:
     fn keys_are_flag_names_and_sections_group_them() {
         let (mut values, notices) = parse(SAMPLE).unwrap();
         values.resolve_aliases();
+
         assert_eq!(notices, []);
         assert_eq!(values.text("name"), "m1");
         assert_eq!(values.unsigned("snapshot-count"), 5000);

@@ -265,6 +265,7 @@ mod tests {
     #[test]
     fn variables_and_file_keys_derive_from_the_name() {
         let flag = find("initial-cluster").unwrap();
+
         assert_eq!(flag.environment(), "ETCD_INITIAL_CLUSTER");
         assert_eq!(flag.file_key(), Some(("", "initial-cluster")));
         assert_eq!(

@@ -75,6 +75,7 @@ mod tests {
         assert!(
             !defaults.is_enabled("CompactHashCheck") && defaults.is_enabled("FastLeaseKeepAlive")
         );
+
         let set = gates(
             "feature-gates",
             "PriorityRequest=false,AllAlpha=true,AllBeta=false",
@@ -119,6 +120,7 @@ mod tests {
             ),
             "{error}"
         );
+
         let error = gates("feature-gates", "LeaseCheckpointPersist=true").unwrap_err();
         assert!(
             error.contains("requires enabling feature gate LeaseCheckpoint"),

@@ -171,6 +171,7 @@ mod tests {
                 "127.0.0.1:2 http plain=true tls=false"
             ]
         );
+
         let same = sockets(
             "http://127.0.0.1:1",
             "http://127.0.0.1:1",
@@ -201,6 +202,7 @@ mod tests {
             )
             .is_ok()
         );
+
         let urls = Url::parse_list("https://127.0.0.1:1").unwrap();
         let none = metrics(&urls, &TlsSettings::default())
             .unwrap_err()

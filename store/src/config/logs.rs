@@ -182,6 +182,7 @@ mod tests {
     #[test]
     fn outputs_are_streams_or_files() {
         let logs = settings(&[("log-outputs", "stdout,a.log,stdout,stderr")]).unwrap();
+
         assert_eq!(
             logs.outputs,
             [
@@ -206,6 +207,7 @@ mod tests {
             settings(&[on, file]).unwrap().rotation,
             Some(LogRotation::default())
         );
+
         let json = (
             "log-rotation-config-json",
             r#"{"maxsize": 1, "maxbackups": 3, "filename": "x"}"#,
@@ -229,6 +231,7 @@ mod tests {
                 .unwrap_err()
                 .contains("requires a single file path")
         );
+
         let text = settings(&[
             on,
             file,
@@ -236,6 +239,7 @@ mod tests {
         ])
         .unwrap_err();
         assert!(text.starts_with("invalid log rotation config"), "{text}");
+
         let text = settings(&[on, file, ("log-rotation-config-json", "{")]).unwrap_err();
         assert!(
             text.starts_with("improperly formatted log rotation config"),

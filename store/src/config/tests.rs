@@ -74,6 +74,7 @@ fn the_defaults_are_etcds() {
         matches!(&warnings[..], [only] if only.contains("default name")),
         "{warnings:?}"
     );
+
     // The ids that etcd 3.4 and later log.
     let config = StoreConfig::new(&settings).unwrap();
     assert_eq!(config.member.id.to_string(), "8e9e05c52164694d");
@@ -104,6 +105,7 @@ fn exposed_ports_without_tls_cause_a_warning() {
         "{}",
         open[1]
     );
+
     let certificate = "--cert-file c --key-file k --peer-cert-file c --peer-key-file k";
     for quiet in [
         "",
@@ -151,6 +153,7 @@ fn the_flags_of_kubeadm_are_accepted() {
         Some(Path::new("/pki/ca.crt"))
     );
     assert!(settings.peer_tls.client_cert_auth);
+
     let expected = [
         "--experimental-initial-corrupt-check is deprecated, use --feature-gates=InitialCorruptCheck=true instead",
         "--experimental-watch-progress-notify-interval is deprecated, use --watch-progress-notify-interval instead",
@@ -175,6 +178,7 @@ fn flags_of_older_manifests_are_accepted_with_a_warning() {
         "v2-deprecation",
     ];
     let expected = names.map(|name| format!("--{name} is accepted and has no effect"));
+
     assert_eq!(warnings, expected);
 }
 
@@ -188,6 +192,7 @@ fn flags_without_effect_cause_a_warning() {
     .unwrap();
     let config = StoreConfig::new(&settings).unwrap();
     assert_eq!(config.edge.max_txn_ops, 200);
+
     let maintenance = config.member.maintenance;
     let pace = crate::maintenance::CompactionPace {
         batch: 7,
@@ -201,6 +206,7 @@ fn flags_without_effect_cause_a_warning() {
         (pace, Duration::ZERO)
     );
     assert_eq!(maintenance.version_check_time, Duration::from_secs(1));
+
     let expected = [
         "--grpc-keepalive-min-time is accepted and has no effect",
         "the feature gate PriorityRequest is accepted and has no effect",
@@ -222,6 +228,7 @@ fn environment_variables_set_flags() {
             .unwrap_err()
             .contains("is shadowed by corresponding command-line flag")
     );
+
     let (_, warnings) = settled("ETCD_NAMES=m1 --name a").unwrap();
     assert_eq!(warnings, ["unrecognized environment variable"]);
 }
@@ -246,11 +253,13 @@ fn a_configuration_file_overrides_flags_and_environment() {
         warnings,
         ["ignoring an unknown key in the configuration file"]
     );
+
     let missing = settled("--config-file /none").unwrap_err();
     assert!(
         missing.starts_with("cannot read the configuration file /none: "),
         "{missing}"
     );
+
     let wrong = settled_with_file("--config-file x", Some("snapshot-count: a")).unwrap_err();
     assert!(
         wrong.starts_with("the configuration file x: invalid value for \"snapshot-count\""),
@@ -284,6 +293,7 @@ fn all_members_compute_the_same_ids() {
     assert!(
         one.id != other.id && one.peers.contains_key(&one.id) && one.peers.contains_key(&other.id)
     );
+
     let elsewhere = member("a", 1, "other");
     assert!(elsewhere.cluster_id != one.cluster_id && elsewhere.id != one.id);
 }
@@ -459,6 +469,7 @@ fn out_of_range_values_are_corrected_with_a_warning() {
         settings.requests.watch_progress_notify_interval,
         Duration::from_millis(100)
     );
+
     let expected = [
         "exceeded recommended request limit",
         "adjusting watch progress notify interval to minimum period",
@@ -510,6 +521,7 @@ fn peer_urls_are_all_http_or_all_https() {
             .map(|config| config.member.peer_tls.is_some())
             .map_err(|error| error.to_string())
     };
+
     assert_eq!(peers("http://127.0.0.1:1"), Ok(false));
     assert_eq!(peers("https://127.0.0.1:1"), Ok(true));
     assert!(
@@ -571,6 +583,7 @@ fn corruption_checks_run_unless_disabled_or_given_an_interval() {
             .corrupt_check_time
     };
     assert_eq!(every(""), None);
+
     for never in [
         "--corrupt-check-time 0",
         "--corrupt-check-time=0s",

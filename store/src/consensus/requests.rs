@@ -208,12 +208,14 @@ mod tests {
         let (origin, caller, decoded) = decode(second.bytes().0).unwrap();
         assert_eq!((caller, decoded), (alice, command));
         assert!(requests.is_mine(origin));
+
         requests.complete(origin, Ok(Response::PublishMember));
         assert_eq!(second.reply.try_recv(), Ok(Ok(Response::PublishMember)));
         assert_eq!(
             first.reply.try_recv(),
             Err(oneshot::error::TryRecvError::Empty)
         );
+
         requests.fail_all();
         assert_eq!(
             first.reply.try_recv(),

@@ -101,6 +101,7 @@ mod tests {
         ] {
             assert!(check(&none, &format!("http://{host}"), host), "{host}");
         }
+
         assert!(is_allowed(&none, "https://a.example", "a.example", true));
         assert!(
             check(&config(&["*"]), "null", "h") && check(&config(&["http://a"]), "http://a", "h")

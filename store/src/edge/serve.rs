@@ -486,11 +486,13 @@ mod tests {
         let path = dir.path().join("localhost:2379");
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         assert!(path.exists());
+
         let socket = Socket::unix(&path).unwrap();
         assert_eq!(
             Socket::unix(&path).unwrap_err().kind(),
             io::ErrorKind::AddrInUse
         );
+
         drop(socket);
         assert!(!path.exists());
         std::fs::write(&path, "a regular file").unwrap();

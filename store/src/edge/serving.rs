@@ -118,6 +118,7 @@ mod tests {
                     .into_inner()
             };
             assert_eq!(ask().await, answer(ServingStatus::Serving));
+
             let mut statuses = edge
                 .watch(Request::new(HealthCheckRequest::default()))
                 .await
@@ -127,6 +128,7 @@ mod tests {
                 within(statuses.next()).await.unwrap().unwrap(),
                 answer(ServingStatus::Serving)
             );
+
             alone.member.dismiss_clients();
             assert_eq!(
                 within(statuses.next()).await.unwrap().unwrap(),

@@ -201,6 +201,7 @@ mod tests {
             assert!(message.blob.len() == SNAPSHOT_BLOB_BYTES || message.remaining_bytes == 0);
             assert!(message.header.is_none() && message.version == STORAGE_VERSION);
         }
+
         assert_eq!(
             (&trailer.blob[..], trailer.remaining_bytes),
             (&Sha256::digest(&file)[..], 0)

@@ -132,6 +132,7 @@ fn http_endpoints_share_the_port_with_grpc() {
             vars["cmdline"].is_array() && vars["memstats"]["Sys"].as_u64() > Some(0),
             "{vars}"
         );
+
         check("/v3alpha/kv/range", 404, "404 page not found\n").await;
         let (head, body) = ask(
             address,
@@ -143,6 +144,7 @@ fn http_endpoints_share_the_port_with_grpc() {
             "{head}"
         );
         assert_eq!(body, "Method Not Allowed\n");
+
         let metrics = get(address, "/metrics").await.1;
         assert!(
             metrics.contains("\netcd_server_health_success 2\n"),
@@ -153,6 +155,7 @@ fn http_endpoints_share_the_port_with_grpc() {
                 "\netcd_server_healthcheck{name=\"linearizable_read\",type=\"readyz\"} 1\n"
             )
         );
+
         let counted = "\netcd_server_healthchecks_total{name=\"serializable_read\",status=\"success\",type=\"livez\"} 2\n";
         assert!(metrics.contains(counted), "{metrics}");
         stop.cancel();
@@ -208,6 +211,7 @@ fn origins_and_host_names_are_checked() {
             head.contains("access-control-allow-methods: post, get, options, put, delete"),
             "{head}"
         );
+
         let http = HttpConfig {
             cors: vec!["http://a".to_owned()],
             host_whitelist: vec!["good.example".to_owned()],
@@ -226,11 +230,13 @@ fn origins_and_host_names_are_checked() {
             head.contains("access-control-allow-origin: http://a"),
             "{head}"
         );
+
         let (head, _) = ask(closed, &preflight("http://b", "good.example")).await;
         assert!(
             head.starts_with("http/1.1 403") && !head.contains("access-control-allow-origin"),
             "{head}"
         );
+
         let (head, body) = ask(
             closed,
             "GET /version HTTP/1.1\nHost: bad.example\nConnection: close\n\n",
@@ -262,6 +268,7 @@ fn requests_from_foreign_web_pages_are_refused() {
             head.replace('\n', "\r\n") + body
         };
         let json = r#"{"key":"Zm9v","value":"YmFy"}"#;
+
         // A put of `foo` as a gRPC message.
         let message = "\0\0\0\0\x0a\n\x03foo\x12\x03bar";
         let foreign = [
@@ -293,6 +300,7 @@ fn requests_from_foreign_web_pages_are_refused() {
             );
         }
         assert_eq!(alone.member.reader().revision().0, 1, "nothing was written");
+
         // Pages served from here, and clients that are not browsers.
         for origin in ["Origin: http://127.0.0.1:2379\n", ""] {
             assert!(
@@ -330,6 +338,7 @@ fn a_watch_over_http_ends_when_its_client_disconnects() {
             );
         }
         assert!(!alone.member.reader().nobody_watches());
+
         drop(stream);
         wait_until("the watch has ended", || {
             alone.member.reader().nobody_watches()
@@ -390,6 +399,7 @@ fn a_websocket_carries_a_watch() {
             );
         }
         assert!(head.starts_with("HTTP/1.1 101"), "{head}");
+
         stream
             .get_mut()
             .write_all(&text_frame(r#"{"create_request":{"key":"Zm9v"}}"#))
@@ -397,12 +407,14 @@ fn a_websocket_carries_a_watch() {
             .unwrap();
         let created = read_frame(&mut stream).await;
         assert!(created.ends_with("\"created\":true}}"), "{created}");
+
         stream
             .get_mut()
             .write_all(&text_frame(r#"{"cancel_request":{}}"#))
             .await
             .unwrap();
         assert!(read_frame(&mut stream).await.contains("\"canceled\":true"));
+
         stream
             .get_mut()
             .write_all(&text_frame(r#"{"create_request":{"key":"Zm9v"}}"#))

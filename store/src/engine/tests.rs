@@ -53,6 +53,7 @@ fn writes_are_visible_in_key_order_and_the_last_one_wins() {
         batch.delete(Family::Records, b"b");
         batch.put(Family::Records, b"c", b"changed");
         engine.write(batch).unwrap();
+
         assert_eq!(keys(&engine, Family::Records, "").unwrap(), "ac");
         assert_eq!(keys(&engine, Family::Meta, "b").unwrap(), "bc");
         assert_eq!(
@@ -98,6 +99,7 @@ fn a_checkpoint_has_all_earlier_writes_and_no_later_one() {
             .checkpoint(&dir.join("copy"))
             .unwrap_err()
             .to_string();
+
         assert!(refusal.contains("exists"), "{refusal}");
         assert_eq!(
             keys(&open(&dir.join("copy")).unwrap(), Family::Records, "").unwrap(),

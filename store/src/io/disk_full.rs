@@ -104,6 +104,7 @@ mod tests {
             32 22 0:40 / /elsewhere rw - tmpfs none rw\n";
         let on = |device, dir: &str| disk(mounts, device, Path::new(dir));
         let vdb = rustix::fs::makedev(254, 16);
+
         assert_eq!(
             on(vdb, "/srv data/m0"),
             Some(("/dev/vdb".to_owned(), "/srv data".into()))

@@ -107,6 +107,7 @@ mod tests {
             usage.open_fds >= 3 && usage.max_fds >= usage.open_fds,
             "{usage:?}"
         );
+
         let now = std::time::SystemTime::now()
             .duration_since(std::time::UNIX_EPOCH)
             .unwrap()

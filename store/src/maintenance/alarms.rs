@@ -237,6 +237,7 @@ mod tests {
             refused(&alarms),
             ["put", "txn with a put", "txn with a nested put", "grant"]
         );
+
         alarms.raise(Alarm::new(AlarmType::Nospace, B), Cause::Asked);
         assert!(alarms.lower(Alarm::new(AlarmType::Nospace, A)));
         assert_eq!(
@@ -287,6 +288,7 @@ mod tests {
                 .map(|alarm| text(&alarm.to_message()))
                 .collect()
         };
+
         assert_eq!(
             list(AlarmType::Nospace, MemberId(0)),
             ["memberID:10 alarm:NOSPACE ", "memberID:11 alarm:NOSPACE "]

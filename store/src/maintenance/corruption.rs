@@ -126,16 +126,19 @@ mod tests {
         assert!(!default.is_due(seconds(1059), 6, last));
         assert!(default.is_due(seconds(1060), 6, last));
         assert!(default.is_due(seconds(1000) + limits::BACKGROUND_CHECK_INTERVAL, 5, last));
+
         let slow = LastCheck {
             took: limits::BACKGROUND_CHECK_INTERVAL,
             ..last
         };
         assert!(!default.is_due(seconds(1000) + limits::BACKGROUND_CHECK_INTERVAL, 5, slow));
+
         let often = CheckSchedule {
             interval: Some(seconds(5)),
             after_compaction: Duration::ZERO,
         };
         assert!(often.is_due(seconds(1005), 5, slow) && !often.is_due(seconds(1004), 6, slow));
+
         let never = CheckSchedule {
             interval: Some(Duration::ZERO),
             after_compaction: seconds(60),

@@ -101,6 +101,7 @@ mod tests {
             failure: vec![nested, put(5)],
             compare: vec![],
         };
+
         assert_eq!(cost(&Command::Txn(outer)), 3 * 256 + 25);
         assert_eq!(cost(&Command::Txn(pb::TxnRequest::default())), 0);
         assert_eq!(

@@ -137,6 +137,7 @@ mod tests {
             validate("3.5", None, false),
             Err(DowngradeError::VersionUnknown)
         );
+
         for target in ["3.4", "3.6", "3.7", "2.5"] {
             assert_eq!(
                 validate(target, Some(V36), false),

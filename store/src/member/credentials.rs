@@ -138,6 +138,7 @@ mod tests {
         );
         assert_eq!(work.verify("Secret".to_owned(), hash).await, Ok(false));
         assert_eq!(work.verify(String::new(), String::new()).await, Ok(false));
+
         // Created by golang.org/x/crypto/bcrypt.
         let known = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
         assert_eq!(

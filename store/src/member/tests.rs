@@ -254,6 +254,7 @@ fn writes_continue_after_the_leader_stops_and_it_catches_up_later() {
             .unwrap();
         eprintln!("from stop to next write: {:?}", started.elapsed());
         assert_ne!(cluster.leader().await, leader);
+
         cluster.start_member(leader).await;
         let back = &cluster.members[&leader];
         within(back.read_barrier()).await.unwrap();
@@ -264,6 +265,7 @@ fn writes_continue_after_the_leader_stops_and_it_catches_up_later() {
             ),
             (Some("v"), Some("v"))
         );
+
         for member in cluster.members.values() {
             member.shutdown().await;
         }
@@ -331,6 +333,7 @@ fn leases_are_renewed_through_any_member_and_expire() {
         .await;
         within(cluster.any().read_barrier()).await.unwrap();
         assert_eq!(get(cluster.any(), "short"), None);
+
         for member in cluster.members.values() {
             member.shutdown().await;
         }
@@ -350,6 +353,7 @@ fn leadership_is_transferred_on_request() {
             .transfer_leadership(Some(MemberId(99)))
             .await;
         assert_eq!(unknown, Err(StoreError::BadLeaderTransferee));
+
         let from_follower = cluster.members[&to].transfer_leadership(Some(leader)).await;
         assert_eq!(from_follower, Err(StoreError::NotLeader));
         within(cluster.members[&leader].transfer_leadership(Some(to)))
@@ -357,6 +361,7 @@ fn leadership_is_transferred_on_request() {
             .unwrap();
         within(cluster.any().propose(put("k", "w"))).await.unwrap();
         assert_eq!(cluster.members[&to].status().leader, Some(to));
+
         for member in cluster.members.values() {
             member.shutdown().await;
         }
@@ -406,11 +411,13 @@ fn a_leader_keeps_its_followers_while_their_disks_stall() {
             tokio::time::sleep(TIMING.heartbeat / 10).await;
         }
         assert!(followers().all(|follower| follower.overview().disk_wait > election_max));
+
         until(async || member.overview().disk_wait.is_zero()).await;
         assert_eq!(
             (member.status().leader, member.status().term),
             (Some(leader), term)
         );
+
         drop(stalled);
         within(written).await.unwrap().unwrap();
         for member in cluster.members.values() {
@@ -494,6 +501,7 @@ fn a_member_that_lost_its_data_directory_is_rejected() {
             reason.starts_with("member 2 has already been bootstrapped"),
             "{reason}"
         );
+
         for member in cluster.members.values() {
             member.shutdown().await;
         }

@@ -494,6 +494,7 @@ mod tests {
                 .get(),
             CLIENT_VERSIONS_MAX as u64
         );
+
         let refusal = metrics.count_client(true, b"\xff").unwrap_err().to_string();
         assert!(refusal.contains("invalid utf-8"), "{refusal}");
     }

@@ -426,6 +426,7 @@ mod tests {
         assert_eq!(changes("d", (2, 9), 2, 100), None);
         assert_eq!(changes("c", (4, 8), 2, 100), Some(vec![4, 6, 7, 8]));
         assert_eq!(changes("", (10, 12), 1, 100), Some(vec![]));
+
         // The first change beyond the limit is included, so that the caller knows where to
         // continue.
         assert_eq!(changes("", (2, 9), 1, 2), Some(vec![2, 4, 6, 8]));

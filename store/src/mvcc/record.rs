@@ -188,6 +188,7 @@ mod tests {
             ..kv
         };
         assert_eq!(decode_head(&record).unwrap(), (Kind::Put, head));
+
         for (damaged, reason) in [
             (&record[..record.len() - 1], "invalid varint"),
             (b"", "empty record"),

@@ -543,6 +543,7 @@ mod tests {
             tree.record(&n.to_be_bytes(), version(i64::from(n) + 2, true), None);
         }
         assert_eq!(tree.count(b"", Bound::Unbounded), 10_000);
+
         let (low, high) = (100_u32.to_be_bytes(), 9_000_u32.to_be_bytes());
         assert_eq!(tree.count(&low, Bound::Excluded(&high)), 8_900);
         assert_eq!(tree.count(&low, Bound::Included(&high)), 8_901);
@@ -600,6 +601,7 @@ mod tests {
             used += entries.len();
             held += entries.capacity();
         });
+
         assert_eq!(used, 20_000);
         assert!(
             held <= used * 5 / 4,

@@ -265,6 +265,7 @@ mod tests {
         };
         assert_eq!(call(&strict, member).await.unwrap(), 7);
         assert_eq!(call(member, other).await.unwrap(), 7);
+
         let refusal = call(other, &strict).await.unwrap_err().to_string();
         assert!(refusal.contains("HandshakeFailure"), "{refusal}");
         let refused = call(&strict, other).await.unwrap_err().to_string();

@@ -183,6 +183,7 @@ mod tests {
             .await
             .unwrap();
         let mut reader = FrameReader::new(far);
+
         assert!(
             tokio::time::timeout(std::time::Duration::from_secs(60), reader.next())
                 .await

@@ -234,6 +234,7 @@ mod tests {
             (keys.check(A, &[2; KEY]), keys.check(A, &[1; KEY])),
             (KeyStatus::Known, KeyStatus::New)
         );
+
         keys.pin(&[A]).unwrap();
         keys.learn(A, [3; KEY]);
         keys.learn(B, [4; KEY]);
@@ -249,6 +250,7 @@ mod tests {
             (KeyStatus::Known, KeyStatus::New)
         );
         assert_eq!(again.public(), keys.public());
+
         again.pin(&[]).unwrap();
         assert_eq!(
             Keyring::open(dir.path()).unwrap().check(A, &[3; KEY]),
@@ -283,6 +285,7 @@ mod tests {
             fs::metadata(&path).unwrap().permissions().mode() & 0o777,
             0o600
         );
+
         fs::write(&path, "12").unwrap();
         let damaged = Keyring::open(dir.path()).map(drop).unwrap_err();
         assert!(

@@ -157,6 +157,7 @@ async fn responses_arrive_out_of_order_and_rejections_have_a_reason() {
         client.call(Kind::Propose, large.clone(), 10 * SECOND).await,
         Ok(large)
     );
+
     let refused = client.call(Kind::Vote, Bytes::new(), 10 * SECOND).await;
     assert_eq!(refused, Err(PeerError::Refused("no".to_owned())));
     setup.echo.release.notify_one();
@@ -177,6 +178,7 @@ async fn a_lost_connection_fails_pending_calls_and_the_next_call_reconnects() {
         client.call(Kind::Propose, Bytes::new(), SECOND).await,
         Ok(Bytes::new())
     );
+
     setup.stop.cancel();
     assert!(matches!(call.await, Err(PeerError::Lost(_))));
     tokio::time::timeout(10 * SECOND, async {
@@ -228,12 +230,14 @@ async fn a_joiner_may_only_fetch_the_member_list() {
         unverified(),
         "it does not listen at a member's peer URL"
     );
+
     let (_, own) = listen(&dialer, &setup.stop).await;
     setup.echo.urls.lock().insert(MemberId(0xa), own);
     assert_eq!(
         call_url(&dialer, JOINER, url, Kind::MemberList, 10 * SECOND).await,
         Ok(Bytes::new())
     );
+
     let refused = call_url(&dialer, JOINER, url, Kind::Propose, 10 * SECOND).await;
     assert!(matches!(refused, Err(PeerError::Lost(_))), "{refused:?}");
 }
@@ -303,6 +307,7 @@ async fn no_call_is_sent_to_an_impostor_at_a_members_address() {
         .await
         .unwrap_err()
         .to_string();
+
     assert!(
         refused.contains("does not have the key of member b"),
         "{refused}"
@@ -335,6 +340,7 @@ async fn unfinished_handshakes_are_bounded() {
         .await
         .expect("the excess connection is closed");
     assert!(matches!(closed, Ok(0) | Err(_)), "{closed:?}");
+
     let first = waiting[0].try_read(&mut [0]).unwrap_err();
     assert_eq!(
         first.kind(),

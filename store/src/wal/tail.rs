@@ -360,6 +360,7 @@ mod tests {
             offset,
             length: 1,
         };
+
         // The second purge has already removed the segments with the entries before 50.
         for record in [
             entry(50),
@@ -375,6 +376,7 @@ mod tests {
             (recovered.purged(), recovered.last(), recovered.next()),
             (Some(id(1, 50)), Some(id(1, 53)), 54)
         );
+
         let stored: Vec<u64> = recovered
             .slice(0, 100, usize::MAX)
             .stored
@@ -462,10 +464,12 @@ mod tests {
             ]
         };
         assert_eq!(committed(known()), Some(id(1, 0)));
+
         // The leader of term 2 had replaced entry 2 and committed its own, which never reached the
         // disk.
         let replaced = [known(), vec![Record::Commit(id(2, 2))]].concat();
         assert_eq!(committed(replaced.clone()), Some(id(1, 0)));
+
         let followed = [replaced, vec![Record::Truncate { from: 2 }, entry(2, 2)]].concat();
         assert_eq!(committed(followed.clone()), Some(id(2, 2)));
         assert_eq!(
@@ -479,6 +483,7 @@ mod tests {
         let mut tail = tail(&[id(1, 0), id(1, 1), id(2, 2), id(2, 3), id(3, 4)]);
         tail.truncate(3);
         assert_eq!(tail.last(), Some(id(2, 2)));
+
         tail.append(Entry {
             id: id(4, 3),
             kind: 1,

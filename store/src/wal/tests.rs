@@ -87,6 +87,7 @@ fn durable_entries_survive_a_power_failure() {
     let left = disk.crash(0);
     drop(wal);
     let wal = open(&left);
+
     assert_eq!(
         contents(&wal),
         (0..20).map(|index| entry(index, 100)).collect::<Vec<_>>()
@@ -144,10 +145,12 @@ fn a_disk_that_lies_about_syncs_leaves_a_valid_prefix_or_an_error() {
     for index in 1..10 {
         append(&wal, index, 50);
     }
+
     // Unsynced writes are lost. If the last one survives, its synced end proves the loss of the
     // others.
     let left = disk.crash(0);
     assert_eq!(indices(&open(&left)), [0]);
+
     let left = disk.crash(usize::MAX);
     let lost = open_with(&left, options(64 << 10))
         .err()
@@ -167,6 +170,7 @@ fn the_commit_index_is_written_with_the_next_frame_or_when_idle() {
     wal.commit(id(0));
     append(&wal, 2, 50);
     assert_eq!(open(&disk.crash(0)).reader().committed(), Some(id(0)));
+
     wal.commit(id(2));
     // No frame follows, so the commit index is written by itself and not synced: it survives a
     // crash of the process only.
@@ -185,6 +189,7 @@ fn the_commit_index_is_written_with_the_next_frame_or_when_idle() {
         open(&disk.crash(usize::MAX)).reader().committed(),
         Some(id(2))
     );
+
     for kept in 0..length {
         let torn = open(&disk.crash(kept));
         assert_eq!(indices(&torn), [0, 1, 2], "{kept} bytes kept");
@@ -193,6 +198,7 @@ fn the_commit_index_is_written_with_the_next_frame_or_when_idle() {
             "{kept} bytes kept"
         );
     }
+
     // A power failure during the next sync may keep the next frame and lose the commit index before
     // it. Neither was acknowledged.
     disk.lie();
@@ -213,6 +219,7 @@ fn a_frame_whose_sync_failed_is_durable_once_it_has_been_recovered() {
         open_with(&disk, options(64 << 10)),
         Err(super::OpenError::Io(_))
     ));
+
     let wal = open(&disk);
     append(&wal, 2, 50);
     assert_eq!(indices(&open(&disk.crash(0))), [0, 1, 2]);
@@ -230,6 +237,7 @@ fn damage_to_synced_frames_is_reported() {
     let lost = open_with(&disk, options(64 << 10))
         .err()
         .expect("acknowledged data is gone");
+
     assert!(
         matches!(lost, OpenError::Damage(Damage::Lost { segment: 1, .. })),
         "{lost}"
@@ -250,6 +258,7 @@ fn the_log_of_another_member_is_rejected() {
     let refused = open_with(&disk, other)
         .err()
         .expect("it belongs to another member");
+
     assert_eq!(
         refused.to_string(),
         "it belongs to member a1 of cluster c1, but this is member a2 of cluster c1"
@@ -277,6 +286,7 @@ fn truncated_and_replaced_entries_survive_a_crash() {
     let left = disk.crash(0);
     drop(wal);
     let wal = open(&left);
+
     assert_eq!(
         contents(&wal),
         [entry(0, 20), entry(1, 20), entry(2, 20), replaced]
@@ -295,6 +305,7 @@ fn purged_segments_are_reused() {
     for index in 0..100 {
         append(&wal, index, 500);
     }
+
     // Larger than a segment.
     append(&wal, 100, 20_000);
     assert_eq!(
@@ -302,17 +313,20 @@ fn purged_segments_are_reused() {
         (0..=100).collect::<Vec<_>>(),
         "read back from the files"
     );
+
     let beyond = wal
         .reader()
         .last_beyond(48 << 10)
         .expect("sizes are readable")
         .expect("it is larger");
     assert!((50..100).contains(&beyond), "{beyond}");
+
     wal.purge(id(90));
     append(&wal, 101, 500);
     drop(wal);
     let files = disk.paths().len();
     assert!(files < 12, "{files} files are left of about 20");
+
     let wal = open_with(&disk, small).expect("a valid log");
     assert_eq!(indices(&wal), (91..=101).collect::<Vec<_>>());
     assert_eq!(wal.reader().bounds(), (Some(id(90)), Some(id(101))));
@@ -398,6 +412,7 @@ fn completions_of_a_group_are_reported_newest_first() {
     let mut order: Vec<u64> = wait.try_iter().collect();
     let groups = order.chunk_by(|a, b| a > b).count();
     assert!(groups <= 50);
+
     for group in order.chunk_by(|a, b| a > b) {
         assert!(
             group.windows(2).all(|pair| pair[0] == pair[1] + 1),

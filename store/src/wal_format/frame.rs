@@ -298,11 +298,13 @@ mod tests {
             }
         );
         assert_eq!(64 + frame.length, bytes.len());
+
         let back: Vec<_> = frame
             .records()
             .map(|record| record.expect("decodes").0)
             .collect();
         assert_eq!(back, records);
+
         let (_, offset, length) = frame.records().next().expect("one").expect("decodes");
         assert_eq!(
             decode_record(&bytes.slice(64 + offset..64 + offset + length)),

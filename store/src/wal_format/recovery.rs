@@ -312,6 +312,7 @@ mod tests {
                 stale: vec![]
             })
         );
+
         let cut = bytes.slice(..offsets[1] as usize);
         let lost = Damage::Lost {
             segment: 1,

@@ -145,6 +145,7 @@ mod tests {
         };
         let mut bytes = header.encode();
         assert_eq!(SegmentHeader::decode(&bytes), Some(header));
+
         bytes[100] ^= 1;
         assert_eq!(SegmentHeader::decode(&bytes), None);
     }

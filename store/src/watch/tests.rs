@@ -122,6 +122,7 @@ async fn a_watch_delivers_later_changes() {
         (response.watch_id, response.created, revision(&response)),
         (0, true, 2)
     );
+
     harness.put("a", "1");
     harness.put("b", "elsewhere");
     harness.delete("a", "");
@@ -189,9 +190,11 @@ async fn watchers_of_the_same_range_get_events_by_their_own_options() {
     harness.put("a", "1");
     let expected = [same(&[0, 1, 3, 5], "3:a=1"), same(&[6], "3:a=1(0)")].concat();
     assert_eq!(received(&mut stream, 5).await, expected);
+
     harness.delete("a", "");
     let expected = [same(&[0, 1, 2, 3, 4, 5], "4:-a"), same(&[6], "4:-a(1)")].concat();
     assert_eq!(received(&mut stream, 7).await, expected);
+
     // Two revisions are delivered in one response.
     harness.put("b", "2");
     harness.put("b", "3");
@@ -253,6 +256,7 @@ async fn deletions_carry_only_the_key_and_the_revision() {
     harness.delete("a", "");
     let response = next(&mut stream).await;
     let kv = response.events[0].kv.as_ref().unwrap();
+
     assert_eq!(
         (
             kv.mod_revision,
@@ -323,6 +327,7 @@ fn watchers_that_missed_the_same_revisions_share_a_read() {
     };
     let (first, second) = (slice("a", 2), slice("b", 5));
     assert!(second.was_read_with(&first) && second.next() == 10);
+
     let revisions = |slice: &replay::Slice| {
         slice
             .blocks()
@@ -334,6 +339,7 @@ fn watchers_that_missed_the_same_revisions_share_a_read() {
         (revisions(&first), revisions(&second)),
         ((2..10).collect(), (5..10).collect())
     );
+
     harness.compact(4).unwrap();
     let gone = replay::slice(
         watch.hub(),
@@ -344,6 +350,7 @@ fn watchers_that_missed_the_same_revisions_share_a_read() {
         gone.is_err(),
         "compacted revisions are not delivered, even if cached"
     );
+
     watch.hub().replay_cache.end();
     assert!(
         !slice("a", 5).was_read_with(&first),
@@ -364,6 +371,7 @@ async fn a_watch_can_start_in_the_future() {
         rest(&mut stream).is_empty(),
         "neither events nor progress before the start"
     );
+
     harness.put("a", "5");
     assert_eq!(until(&mut stream, 5).await, "5:a=5");
     stream.progress();
@@ -404,6 +412,7 @@ async fn created_responses_arrive_in_the_order_of_requests() {
         no("mvcc: watcher range is empty"),
         no("etcdserver: mvcc: required revision has been compacted"),
     ];
+
     assert_eq!(seen, expected);
     assert_eq!(texts(&next(&mut stream).await), "2:a=1");
 }
@@ -452,6 +461,7 @@ async fn a_revision_is_never_split_over_responses() {
         until(&mut stream, 3).await,
         "2:c=1 2:b=1 2:d=1 3:-b 3:-c 3:e=1"
     );
+
     // The same when reading from disk.
     let many = |n: i64| {
         (0..100)
@@ -492,6 +502,7 @@ async fn a_large_revision_wakes_only_its_watchers_and_is_too_heavy_for_a_budget(
     created(&mut between, create("k00007a", "k00008")).await;
     store.txn(txn(keys.collect())).unwrap();
     let budget = Some(crate::mvcc::cost::Budget::BATCH);
+
     assert!(between.ready_within(budget).unwrap().is_none());
     assert!(matches!(
         inside.ready_within(budget),
@@ -520,6 +531,7 @@ async fn filtered_events_cause_no_empty_responses() {
     harness.delete("a", "");
     let mut seen = [next(&mut stream).await, next(&mut stream).await];
     seen.sort_by_key(|response| response.watch_id);
+
     assert_eq!(
         (seen[0].watch_id, texts(&seen[0]).as_str()),
         (deletes, "3:-a")
@@ -594,6 +606,7 @@ async fn fragments_of_a_response_are_not_interleaved_with_others() {
     while parts.last().unwrap().fragment {
         parts.push(next(&mut stream).await);
     }
+
     assert_eq!(
         parts
             .iter()
@@ -640,9 +653,11 @@ async fn a_fragmented_response_is_measured_once() {
         [reply_s, response_s, response_per_event_s].map(prometheus::Histogram::get_sample_count)
     };
     assert_eq!(counts(), [0, 0, 0], "not sent yet");
+
     stream.sent();
     stream.sent();
     assert_eq!(counts(), [1, 0, 0]);
+
     let value = "x".repeat(500);
     harness
         .txn(txn(["a", "b", "c", "d", "e"]
@@ -655,6 +670,7 @@ async fn a_fragmented_response_is_measured_once() {
     }
     stream.sent();
     assert_eq!(counts(), [1, 1, 1]);
+
     let WatchMetrics {
         response_s,
         response_per_event_s,
@@ -666,6 +682,7 @@ async fn a_fragmented_response_is_measured_once() {
         (whole / 5.0 - each).abs() < 1e-12 && each > 0.0,
         "{whole} s for five events, {each} s per event"
     );
+
     stream.cancel(watch_id);
     assert!(next(&mut stream).await.canceled);
     stream.sent();

@@ -43,6 +43,7 @@ fn cert_manager_argo_and_prometheus_define_their_objects() {
         kubectl.field("smon/web", ".spec.endpoints[0].relabelings[0].action"),
         "replace"
     );
+
     let refused = kubectl.refused(&[
         "patch",
         "app/web",
@@ -89,6 +90,7 @@ fn kueue_admits_jobs_within_their_quota() {
         ]
         .concat(),
     );
+
     // Kueue has written its certificates. Any change to its pod refreshes the volume with them.
     let apply = || {
         kubectl.run(&[
@@ -110,6 +112,7 @@ fn kueue_admits_jobs_within_their_quota() {
     await_eq(apply, "");
     kubectl.await_field("job/small", ".status.succeeded", "1");
     assert_eq!(kubectl.field("job/large", ".spec.suspend"), "true");
+
     kubectl.await_field("clusterqueue/all", ".status.pendingWorkloads", "1");
     // Through Kueue's conversion webhook, and through its aggregated API.
     succeed(&mut kubectl.command(&["get", "clusterqueues.v1beta1.kueue.x-k8s.io/all"]));

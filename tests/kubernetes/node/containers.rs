@@ -27,12 +27,14 @@ fn the_same_pod_runs_under_each_runtime() {
     }
     let refusals = || node.kubectl("get events | grep -o 'runsc is not installed' | uniq");
     await_eq(refusals, "runsc is not installed\n");
+
     // The agent itself shows the volume there.
     assert_eq!(
         node.succeed("grep -v ' /var/lib/kubelet/pods/[^ ]*~empty-dir/v ' /proc/mounts"),
         mounts,
         "a pod's mounts have reached the node"
     );
+
     node.kubectl("delete pods --all");
     await_eq(
         || node.succeed("ls /var/lib/kontiki/node-agent/scratch"),

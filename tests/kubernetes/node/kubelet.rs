@@ -35,6 +35,7 @@ fn a_node_is_configured_and_monitored_like_a_kubelet() {
         found.starts_with("ssd,old,7,") && found.ends_with("877m"),
         "{found}"
     );
+
     unsuitable_pods_are_rejected(&node);
     a_pod_runs_with_warnings(&node);
     rbac_decides_who_reads_metrics(&node);

@@ -266,6 +266,7 @@ async fn many_watchers_of_one_client_do_not_slow_others() {
     }
     let grown = peak_bytes(store.pid).saturating_sub(before);
     println!("{} MB more", grown >> 20);
+
     assert!(grown < GROWTH_BYTES, "{grown} bytes more");
 }
 
@@ -308,5 +309,6 @@ async fn rapid_resets_do_not_slow_others() {
     tokio::join!(flood, others);
     let grown = peak_bytes(store.pid).saturating_sub(before);
     println!("{} MB more", grown >> 20);
+
     assert!(grown < GROWTH_BYTES, "{grown} bytes more");
 }

@@ -153,6 +153,7 @@ mod tests {
             "libc6 (>= 2.34), libgcc-s1 (>= 4.2), libstdc++6 (>= 11)"
         );
         assert!(versions.check_baseline().is_ok());
+
         let versions = needing("GLIBC_2.34 GLIBC_ABI_DT_RELR GCC_3.0 GLIBCXX_3.4.30 CXXABI_1.3.15");
         assert_eq!(
             versions.depends(),

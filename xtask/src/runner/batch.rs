@@ -186,6 +186,7 @@ mod tests {
             title: name.to_owned(),
         });
         let outcomes = run(&[&tests[0], &tests[1]], &[], TIMEOUT);
+
         assert_eq!(outcomes[0].verdict, Verdict::Passed);
         assert!(
             matches!(&outcomes[1].verdict, Verdict::Failed(why) if why.ends_with("the test did not start"))
@@ -206,6 +207,7 @@ mod tests {
                 .unwrap()
                 .success()
         );
+
         let program = Program {
             package: "xtask".into(),
             name: "hangs".to_owned(),

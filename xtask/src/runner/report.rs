@@ -208,6 +208,7 @@ mod tests {
             last_line(true, (tiers::VM_TEST, Verdict::Unchanged), in_vm),
             "0 passed, 0 failed, 1 skipped"
         );
+
         let no_vm = (tiers::VM_TEST, Verdict::Skipped("no kernel".to_owned()));
         assert_eq!(
             last_line(true, no_vm, in_vm),

@@ -65,6 +65,7 @@ async fn a_new_connection_replaces_an_idle_one() {
         .await
         .expect("the idle connection is evicted");
     drop(idle);
+
     assert!(gate.enter(None).unwrap().may_work());
 }
 

@@ -86,6 +86,7 @@ g{a=\"x\",b=\"\\\"\\\\\\n\"} 3e+06
         for family in [histogram.collect(), gauges.collect()].concat() {
             page.add_collected(&family);
         }
+
         assert_eq!(page.into_text(), expected);
     }
 }

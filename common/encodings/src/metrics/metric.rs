@@ -215,6 +215,7 @@ mod tests {
             r#"h_bucket{le="4"} 2"#,
             r#"h_bucket{le="+Inf"} 3"#,
         ];
+
         assert_eq!(
             samples(&WAIT),
             [&expected[..], &["h_sum 9", "h_count 3"]].concat()

@@ -63,6 +63,7 @@ fn syntax_that_only_go_allows_is_accepted() {
 é: "[-]#"# comment
 a: [cat, -, "\\'", "it\'s \"\'\"", -]#
 "##;
+
     assert_eq!(
         read(text),
         Ok(json!({"é": "[-]#", "a": ["cat", "-", "\\'", "it's \"'\"", "-"]}))
@@ -111,6 +112,7 @@ fn a_file_is_read_however_it_was_saved() {
         .encode_utf16()
         .flat_map(u16::to_le_bytes)
         .collect();
+
     assert_eq!(from_slice(&utf16), Ok(expected));
     assert_eq!(read("# nothing\n"), Ok(Value::Null));
 }
@@ -201,6 +203,7 @@ fn expansion_and_depth_are_limited() {
         );
     }
     let error = read(&nested("x", 100_000)).unwrap_err();
+
     assert!(error.contains("recursion limit exceeded"), "{error}");
     assert!(read(&nested("x", DEPTH_MAX)).is_ok());
 }

@@ -38,6 +38,7 @@ fn a_correct_store_is_never_reported() {
         "swap",
         "unknown",
     ];
+
     assert_eq!(Vec::from_iter(seen), all);
 }
 

@@ -270,6 +270,7 @@ mod tests {
             401,
             "expired"
         );
+
         let elsewhere = TokenRequest {
             audiences: vec!["vault".to_owned()],
             ..request
@@ -299,6 +300,7 @@ mod tests {
                 .name,
             ANONYMOUS
         );
+
         for header in ["Basic YTpi", "Bearer", "Bearer "] {
             let ignored =
                 authenticator.authenticate(&headers(&[("authorization", header)]), &[], 0);
@@ -366,6 +368,7 @@ mod tests {
             !is_good(&[account("sa-1"), pod("pod-2")]),
             "a new pod of the same name"
         );
+
         let deleted =
             |key, uid: &str, time: &str| (key, json!({"uid": uid, "deletionTimestamp": time}));
         let gone = deleted("serviceaccounts:team:robot", "sa-1", "2026-01-01T00:10:00Z");
@@ -373,11 +376,13 @@ mod tests {
             !is_good(&[gone, pod("pod-1")]),
             "finalizers do not prolong tokens"
         );
+
         let stopping = deleted("pods:team:p", "pod-1", "2026-01-01T00:10:30Z");
         assert!(
             is_good(&[account("sa-1"), stopping]),
             "valid during the grace period"
         );
+
         let stopped = deleted("pods:team:p", "pod-1", "2026-01-01T00:09:00Z");
         assert!(!is_good(&[account("sa-1"), stopped]));
     }

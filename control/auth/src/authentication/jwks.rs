@@ -167,6 +167,7 @@ mod tests {
             ISSUER
         );
         assert!(Keys::new(&theirs.key_set()).verify(&token).is_none());
+
         let (signed, signature) = token.rsplit_once('.').unwrap();
         let payload = URL_SAFE_NO_PAD.encode(json!({"iss": ISSUER}).to_string());
         let header = signed.split('.').next().unwrap();

@@ -270,6 +270,7 @@ mod tests {
         let user = provider.user(&good, 999).unwrap();
         assert_eq!(user.name, "oidc:ann@example.com");
         assert_eq!(user.groups, ["dev", "ops", AUTHENTICATED]);
+
         let refusals = [
             ("iss", json!("https://evil.example.com")),
             ("aud", json!("other")),
@@ -406,6 +407,7 @@ mod tests {
             let error = read(&CONFIGURATION.replace(from, to)).unwrap_err();
             error.lines().next().unwrap_or_default().to_owned()
         };
+
         assert_eq!(
             error("https", "http"),
             "jwt[0].issuer.url: must start with https://"

@@ -412,6 +412,7 @@ mod tests {
         let key = key();
         let (token, expires_s) = key.mint(&request(), 1_000, "id-1").unwrap();
         assert_eq!(expires_s, 4_600);
+
         let claims = key.verify(&token, 4_599).unwrap();
         assert_eq!(
             (claims.namespace.as_str(), claims.service_account.as_str()),

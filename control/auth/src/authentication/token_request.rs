@@ -247,6 +247,7 @@ mod tests {
     #[test]
     fn tokens_last_an_hour_by_default() {
         let answer = answer(&json!({}), None).unwrap();
+
         assert_eq!(answer["spec"]["expirationSeconds"], json!(3600));
         assert_eq!(answer["spec"]["audiences"], json!([ISSUER]));
         assert_eq!(
@@ -291,6 +292,7 @@ mod tests {
                 .code,
             422
         );
+
         let service =
             json!({"boundObjectRef": {"apiVersion": "v1", "kind": "Service", "name": "s"}});
         let refused = answer(&service, Some("x")).unwrap_err();
@@ -298,6 +300,7 @@ mod tests {
             (refused.code, refused.message.as_str()),
             (400, "cannot bind token to object of type /v1, Kind=Service")
         );
+
         let pod = json!({"boundObjectRef": {"kind": "Pod", "name": "p", "uid": "1"}});
         assert_eq!(answer(&pod, Some("2")).unwrap_err().code, 409);
         assert!(answer(&pod, Some("1")).is_ok());

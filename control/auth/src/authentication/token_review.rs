@@ -96,6 +96,7 @@ mod tests {
             status(json!({"audiences": ["vault", "bank"]}), true)["audiences"],
             json!(["vault"])
         );
+
         for refused in [
             status(json!({"audiences": ["bank"]}), true),
             status(json!({}), false),

@@ -174,10 +174,12 @@ mod tests {
             user(json!({"authenticated": false, "error": "down"})),
             Err("down".to_owned())
         );
+
         let error = user(json!({"authenticated": "true", "user": ann})).unwrap_err();
         assert!(error.contains("is no TokenReview"), "{error}");
         let error = user(json!({"authenticated": true, "user": {}})).unwrap_err();
         assert!(error.contains("no status.user.username"), "{error}");
+
         ann["groups"] = json!(["dev", AUTHENTICATED]);
         assert_eq!(accepted, Ok(ann));
     }

@@ -240,6 +240,7 @@ mod tests {
             ),
             None
         );
+
         let table = [
             (
                 on("create", ":default:pods:"),

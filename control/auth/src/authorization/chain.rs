@@ -325,6 +325,7 @@ authorizers:
                 .matches(&review(&user("ann", &[]), &request))
                 .unwrap()
         };
+
         assert!(matches(on("get", ":prod:pods:p")));
         assert!(!matches(on("get", "::nodes:n")));
         assert!(!matches(path("get", "/api")));

@@ -422,6 +422,7 @@ mod tests {
     fn binding_a_role_requires_its_rights() {
         let binding =
             |role: &str| json!({"roleRef": {"kind": "ClusterRole", "name": role}, "subjects": []});
+
         assert_eq!(
             attempt(
                 "system:authenticated",

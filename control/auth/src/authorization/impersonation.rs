@@ -179,6 +179,7 @@ mod tests {
             wish.user,
             User::new("bob", vec!["dev".to_owned(), AUTHENTICATED.to_owned()])
         );
+
         let asked = wish.requests().map(|request| match request {
             Attributes::Resource(r) => format!("{} {} {}", r.verb, r.resource, r.name),
             Attributes::Path { .. } => unreachable!(),
@@ -216,6 +217,7 @@ mod tests {
         ];
         let impersonation = read(&headers).unwrap().unwrap();
         assert_eq!(impersonation.user.extra["example.com/scope"], ["view"]);
+
         let Some(Attributes::Resource(last)) = impersonation.requests().last() else {
             panic!("no request")
         };

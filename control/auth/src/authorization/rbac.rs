@@ -404,6 +404,7 @@ mod tests {
                 "{text} {verb} {place}"
             );
         }
+
         assert!(
             !allows(&rule(all), &path("get", "/metrics")),
             "`*` does not match paths"
@@ -446,6 +447,7 @@ mod tests {
             let user = User::new(name, vec![group.to_owned()]);
             policy.rules(&user, namespace).len()
         };
+
         assert_eq!(
             [
                 count("ann", "", "team"),

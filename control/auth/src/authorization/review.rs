@@ -198,6 +198,7 @@ mod tests {
             assert_eq!(decision == Decision::Allowed, is_allowed, "{selector}");
         }
         let spec = json!({"nonResourceAttributes": {"verb": "get", "path": "/version"}});
+
         assert_eq!(
             AccessReview::new(&spec).attributes(),
             Attributes::Path {
@@ -228,6 +229,7 @@ mod tests {
             json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]})
         );
         assert_eq!(admin["incomplete"], false);
+
         let bob = rules(
             &user("bob", &[AUTHENTICATED]),
             "default",

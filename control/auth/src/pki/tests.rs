@@ -158,6 +158,7 @@ async fn servers_with_the_same_store_share_a_ca() {
         open(&store, two.path()).await,
     );
     assert_eq!(first.ca_pem(), second.ca_pem());
+
     let admin = first.issue_admin().unwrap();
     let tls = second.api_tls(vec![], vec![]).unwrap();
     let connection = handshake(tls, asking(&first, &admin), "127.0.0.1").unwrap();
@@ -209,6 +210,7 @@ async fn serving_certificates_contain_all_names_of_an_api_server() {
         assert!(done.is_ok(), "{name}: {:?}", done.err());
     }
     let elsewhere = handshake(serving(&pki, &server), asking(&pki, &admin), "192.0.2.8");
+
     assert_refused(elsewhere, "NotValidForName");
 }
 
@@ -248,6 +250,7 @@ async fn agent_certificates_work_for_servers_and_clients() {
         .authenticator()
         .authenticate(&http::HeaderMap::new(), certificates, 0)
         .unwrap();
+
     assert_eq!(
         (user.name.as_str(), user.groups[0].as_str()),
         ("system:node:node-a", NODES)
@@ -330,6 +333,7 @@ async fn kubeconfigs_are_valid_and_private() {
             .as_deref(),
         Some("https://127.0.0.1:6444")
     );
+
     let options = kube::config::KubeConfigOptions::default();
     let loaded = kube::Config::from_custom_kubeconfig(config, &options)
         .await
@@ -357,6 +361,7 @@ async fn agent_certificates_are_valid_for_their_node_only() {
         )
         .is_ok()
     );
+
     for name in ["api.example", "localhost", "127.0.0.1", API_SERVER_NAME] {
         let done = handshake(serving(&pki, &agent), asking(&pki, &admin), name);
         assert_refused(done, "NotValidForName");
@@ -395,6 +400,7 @@ async fn the_next_handshake_renews_a_due_certificate() {
         )
         .unwrap();
     }
+
     assert_eq!(
         *issued.lock().unwrap(),
         2,
@@ -425,6 +431,7 @@ fn server_keys_are_readable_by_their_owner_only() {
         ServerKeys::open(&folder).unwrap().store.cert,
         keys.store.cert
     );
+
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode(&dir.path().join("a")), mode(&folder)), (0o700, 0o700));
     let files: Vec<PathBuf> = std::fs::read_dir(&folder)
@@ -432,6 +439,7 @@ fn server_keys_are_readable_by_their_owner_only() {
         .map(|entry| entry.unwrap().path())
         .collect();
     assert_eq!(files.len(), 7, "{files:?}");
+
     for file in files {
         assert_eq!(mode(&file), 0o600, "{}", file.display());
     }
@@ -527,6 +535,7 @@ fn a_retired_ca_admits_no_client_but_still_verifies_servers() {
     for pair in all.windows(2) {
         assert!(connects(&pair[0], &pair[1], &pair[1]) && connects(&pair[1], &pair[0], &pair[0]));
     }
+
     assert!(connects(&all[3], &all[0], &all[3]));
     assert!(!connects(&all[3], &all[0], &all[0]));
 }
@@ -549,6 +558,7 @@ fn a_token_is_valid_from_one_step_of_a_rotation_to_the_next() {
     let [old, new] = [1, 2].map(|step| keys[step].mint(&request, 0, "id").unwrap().0);
     let accepted =
         |token: &str| Vec::from_iter(keys.iter().map(|key| key.verify(token, 1).is_ok()));
+
     assert_eq!(
         [accepted(&old), accepted(&new)],
         [[true, true, true, false], [false, true, true, true]]

@@ -355,9 +355,11 @@ fn only_a_workload_that_the_autoscaler_has_scaled_to_zero_wakes_up() {
         )
     };
     assert_eq!(case(0).decided(&[&["30"]]), "ScalingDisabled");
+
     let mut case = case(1);
     assert_eq!(case.decided(&[&["0"]]), "ScaledToZero");
     assert_eq!(case.reconciled(None), "0 ScaledToZero");
+
     case.controller = Autoscalers::default();
     assert_eq!(case.decided(&[&["30"]]), "3");
     case.scale["spec"]["replicas"] = 0.into();
@@ -399,6 +401,7 @@ fn what_cannot_be_scaled_is_reported() {
     case.simulation
         .cluster
         .feed(measured(&Arc::new(rival), &case.scale, &[]), at(0));
+
     assert_eq!(case.decided(&[&["1"]]), "AmbiguousSelector");
 }
 
@@ -422,6 +425,7 @@ fn metrics_are_requested_at_the_paths_of_their_apis() {
             Query::of(&serde_json::from_value(metric).unwrap(), &scale, &KINDS).unwrap();
         format!("{group} {path}")
     });
+
     expect![[r#"
         metrics.k8s.io namespaces/a/pods?labelSelector=app%3Dweb
         custom.metrics.k8s.io namespaces/a/pods/*/a%7Cb?labelSelector=app%3Dweb&metricLabelSelector=verb%3DGET

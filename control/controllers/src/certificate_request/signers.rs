@@ -247,6 +247,7 @@ mod tests {
             check("ann", "system:nodes", &[], usages),
             check("system:node:a", "system:nodes", &[], "client auth"),
         ];
+
         expect![[r#"
             [DigitalSignature, ClientAuth]
             subject organization is not system:nodes
@@ -301,6 +302,7 @@ mod tests {
             check(&["kubernetes.default.svc"]),
             check(&["b.Node.kontiki.internal"]),
         ];
+
         expect![[r#"
             [DigitalSignature, KeyEncipherment, ServerAuth]
             DNS or IP subjectAltName is required

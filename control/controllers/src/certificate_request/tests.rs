@@ -129,6 +129,7 @@ fn other_requests_wait_for_an_approver() {
 fn approved_requests_are_signed_or_fail() {
     let approved = json!({"conditions": [condition("Approved")]});
     let signed = |spec: Value| shown(&plan(request(&spec, &approved), &Attempt::default(), 0));
+
     expect![[r#"
         certify [DigitalSignature, ClientAuth] for 31536000s
         wake in 24 h"#]]

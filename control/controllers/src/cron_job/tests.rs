@@ -47,16 +47,19 @@ fn a_due_job_is_started_once() {
         simulation.settle(&CronJobs::default(), &key()),
         ["create Job tick-29454480"]
     );
+
     let job = simulation.cluster.jobs.iter().next().unwrap();
     assert_eq!(
         job.annotation(SCHEDULED_AT),
         Some("2026-01-01T13:00:00+01:00")
     );
+
     let status = simulation.get(&KIND, &key()).unwrap()["status"].clone();
     assert_eq!(
         (&status["lastScheduleTime"], &status["active"][0]["name"]),
         (&json!(stamp(0)), &json!(job.name()))
     );
+
     let plan =
         CronJobs::default().reconcile(&simulation.cluster, &key(), &Attempt::default(), now());
     assert_eq!(
@@ -168,6 +171,7 @@ fn finished_jobs_are_kept_up_to_the_history_limits() {
         .iter()
         .map(|job| &job.name()["tick-294544".len()..])
         .collect();
+
     assert_eq!(kept, ["82", "84", "85"]);
     assert_eq!(
         simulation.get(&KIND, &key()).unwrap()["status"]["lastSuccessfulTime"],

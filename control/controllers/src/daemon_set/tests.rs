@@ -107,6 +107,7 @@ fn pods_run_on_nodes_that_they_tolerate() {
         settle(&mut simulation),
         ["create cordoned", "create plain", "create unreachable"]
     );
+
     // A new taint only removes running pods if it says so.
     for (name, effect) in [("cordoned", "NoSchedule"), ("plain", "NoExecute")] {
         simulation.edit(
@@ -116,6 +117,7 @@ fn pods_run_on_nodes_that_they_tolerate() {
         );
     }
     assert_eq!(settle(&mut simulation), ["delete plain"]);
+
     let status = simulation.get(&KIND, &key()).unwrap()["status"].clone();
     assert_eq!(
         (
@@ -187,6 +189,7 @@ fn omitting_the_empty_values_of_the_template_replaces_no_pod() {
         &template(json!({"name": "c", "image": "one", "env": [], "tty": false})),
     );
     assert_eq!(settle(&mut simulation), ["create n1"]);
+
     simulation.edit(
         &KIND,
         &key(),

@@ -273,6 +273,7 @@ mod tests {
                 new: 0
             }
         );
+
         let terminating = Set {
             pods: 1,
             ..set(0, 0)
@@ -340,6 +341,7 @@ mod tests {
                 new: 8
             }
         );
+
         let down = Goal {
             replicas: 0,
             ..GOAL

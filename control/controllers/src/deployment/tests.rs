@@ -162,6 +162,7 @@ fn a_replica_set_without_the_empty_values_of_the_template_is_still_the_new_one()
         json!({"name": "c", "image": "one", "env": [], "tty": false});
     let mut cluster = Cluster::default().with([stored]);
     assert_eq!(settle(&mut cluster, 2), ["create 1"]);
+
     let mut set = json!(cluster.replica_sets.iter().next().unwrap().as_ref());
     kontiki_kinds::verbs::drop_absent(
         kontiki_kinds::catalog::kind("apps", "replicasets"),
@@ -213,6 +214,7 @@ fn an_orphan_is_adopted_instead_of_replaced_and_keeps_its_other_owners() {
         json!([{"apiVersion": "v1", "kind": "Secret", "name": "s", "uid": "uid-s"}]);
     let mut cluster = Cluster::default().with([deployment(4, "one"), set]);
     assert_eq!(settle(&mut cluster, 101), [""; 0]);
+
     let owners = cluster
         .replica_sets
         .get(&Key::new("a", "orphan"))

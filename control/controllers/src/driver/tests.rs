@@ -125,6 +125,7 @@ async fn a_resync_queues_all_objects_in_batches() {
         assert!(batch <= limits::RESYNC_BATCH);
         queued += batch;
     }
+
     assert_eq!(queued, 2 * limits::RESYNC_BATCH);
 }
 

@@ -75,6 +75,7 @@ fn a_slice_holds_a_limited_number_of_endpoints() {
         slices(&simulation),
         [(50, vec![8080]), (100, vec![8080]), (100, vec![8080])]
     );
+
     let gone = simulation
         .cluster
         .pods
@@ -126,6 +127,7 @@ fn a_headless_service_needs_no_ports_and_publishes_host_names() {
         service(&json!({"clusterIP": "None", "ports": []})),
     ]);
     let slice = simulation.cluster.endpoint_slices.iter().next().unwrap();
+
     assert_eq!(
         slice.endpoints.as_ref().unwrap()[0].hostname.as_deref(),
         Some("h")
@@ -148,6 +150,7 @@ fn the_last_slice_becomes_empty_and_a_service_without_selector_has_none() {
         .clone();
     simulation.apply(&pods::delete_action(&gone, None));
     simulation.settle(&Slices, &Key::new("a", "web"));
+
     assert_eq!(slices(&simulation), [(0, vec![])]);
     assert!(
         slices(&settled([

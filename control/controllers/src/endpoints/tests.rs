@@ -84,6 +84,7 @@ fn unchanged_endpoints_are_not_written() {
         planned(objects.clone().into_iter().chain([object.clone()])),
         Plan::nothing()
     );
+
     let moved = [
         service(selecting()),
         pod("p", "10.0.0.7", true),

@@ -109,6 +109,7 @@ fn only_work_that_concerns_all_objects_of_a_kind_grows_with_them() {
     let lines = growing
         .iter()
         .map(|(controller, causes)| format!("{controller}: {}\n", causes.join(", ")));
+
     // Volumes grow with the claims that are still pending, and the autoscaler because its selector
     // names no value.
     expect![[r#"
@@ -142,6 +143,7 @@ fn the_scheduler_reads_only_the_services_of_a_pod() {
     )
     .unwrap();
     VISITS.set(0);
+
     assert!(view.owners.selector(&pod).is_some());
     assert_eq!(VISITS.get(), 2);
 }

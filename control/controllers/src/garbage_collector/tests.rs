@@ -134,6 +134,7 @@ fn one_living_owner_suffices_and_absent_ones_are_removed() {
         "require no /apis/batch/v1/namespaces/a/jobs/j uid-j",
         "p owned by [rc]",
     ];
+
     assert_eq!(decided(&Cluster::default().with([rc, pod]), "p"), expected);
 }
 
@@ -178,6 +179,7 @@ fn a_foreground_deletion_deletes_all_dependents_and_waits_for_the_blocking_ones(
     let blocking = object("Pod", "p", &[owner("ReplicationController", "rc", true)]);
     let not_blocking = object("Pod", "q", &[owner("ReplicationController", "rc", false)]);
     let cluster = Cluster::default().with([rc.clone(), blocking, not_blocking.clone()]);
+
     assert_eq!(
         decided(&cluster, "rc"),
         ["delete p Background", "delete q Background"]
@@ -250,6 +252,7 @@ fn an_owner_counts_as_deleted_when_a_list_lacks_it_but_not_when_its_kind_vanishe
         }
         decided(&cluster, "p")
     };
+
     assert_eq!(
         after(vec![
             secrets(WatchEvent::Init),
@@ -265,6 +268,7 @@ fn foreground_deletion_of_a_cycle_ends() {
     let pod = |name, of| terminating(object("Pod", name, &[owner("Pod", of, true)]), FOREGROUND);
     let steps =
         |objects: &[Value], name| decided(&Cluster::default().with(objects.to_vec()), name).len();
+
     assert_eq!(steps(&[pod("a", "a")], "a"), 1);
     assert_eq!(
         steps(&[pod("a", "c"), pod("b", "a"), pod("c", "b")], "a"),

@@ -726,6 +726,7 @@ mod tests {
             _ = futures::future::join_all(["busy", "busy", "busy", "last"].map(run)) => unreachable!("nothing is answered"),
             () = reached.notified() => {}
         }
+
         assert!(
             (1..=limits::REQUESTS_AT_ONCE_MAX).contains(&sent.load(Ordering::Relaxed)),
             "{sent:?}"

@@ -314,6 +314,7 @@ mod tests {
             since: None,
         }]));
         assert_eq!(next().await, ("b".to_owned(), seven));
+
         events
             .send(WatchEvent::Delete(autoscaler("b", "web", "queue")))
             .await

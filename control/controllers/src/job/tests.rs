@@ -128,6 +128,7 @@ fn a_new_job_creates_its_pods() {
             "create a pod"
         ]
     );
+
     let Some(Action::Patch { patch, .. }) = without_checks(&plan).next() else {
         panic!("the status comes first")
     };
@@ -242,6 +243,7 @@ fn container_restarts_count_as_failures() {
         job(json!({"backoffLimit": 2, "template": template})),
         running,
     ]);
+
     assert!(
         summary(&plan)[0].contains("FailureTarget=BackoffLimitExceeded"),
         "{:?}",
@@ -263,6 +265,7 @@ fn a_job_is_stopped_at_its_deadline() {
             Some(at(20))
         )
     );
+
     let plan = planned_at(objects, at(20));
     assert_eq!(
         summary(&plan),
@@ -346,6 +349,7 @@ fn a_finished_job_is_deleted_after_its_ttl() {
         summary(&planned([done.clone(), counted(pod("p", "Succeeded"))])),
         [""; 0]
     );
+
     let reconciled = |job: &Value, now| {
         let cluster = Cluster::default().with([job.clone()]);
         let plan =
@@ -357,6 +361,7 @@ fn a_finished_job_is_deleted_after_its_ttl() {
         reconciled(&done, at(40)),
         (vec!["delete sum".to_owned()], None)
     );
+
     done["status"] = json!({});
     assert_eq!(reconciled(&done, at(40)), (Vec::new(), None));
 }
@@ -402,6 +407,7 @@ fn an_orphaned_pod_loses_its_finalizer() {
         .all_objects()
         .iter()
         .for_each(|changed| jobs.affected(&cluster, changed, &mut keys));
+
     assert_eq!(
         summary(&jobs.reconcile(&cluster, &keys[0], &Attempt::default(), now())),
         ["free p"]
@@ -415,6 +421,7 @@ fn an_ignored_failure_is_replaced_without_being_counted() {
     let mut evicted = pod("p", "Failed");
     evicted["status"]["conditions"] = json!([{"type": "DisruptionTarget", "status": "True"}]);
     let plan = planned_at([job, evicted], at(10));
+
     assert_eq!(
         summary(&plan),
         [
@@ -438,6 +445,7 @@ fn orphans_are_adopted_and_relabelled_pods_released() {
     };
     let mut actions = plan.actions();
     assert!(matches!(actions.next(), Some(Action::RequireLive { .. })));
+
     let [adopted, released] = Vec::from_iter(actions.map(metadata)).try_into().unwrap();
     assert_eq!(
         (
@@ -513,6 +521,7 @@ fn more_lost_pods_than_a_job_remembers_are_written_once() {
     let names = job["metadata"]["annotations"][retired::ANNOTATION]
         .as_str()
         .unwrap();
+
     assert_eq!(
         names.split(',').count(),
         crate::limits::RETIRED_POD_NAMES_MAX

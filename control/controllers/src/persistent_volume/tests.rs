@@ -187,6 +187,7 @@ fn both_sides_of_a_binding_refer_to_each_other() {
         claim["status"],
         json!({"phase": "Bound", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "2Gi"}})
     );
+
     let volume = simulation.get(&VOLUME, &Key::cluster("disk")).unwrap();
     assert_eq!(
         (
@@ -369,6 +370,7 @@ fn a_claim_that_is_only_missing_in_the_cache_keeps_its_volume() {
         .iter()
         .map(|step| &step.action)
         .collect::<Vec<_>>();
+
     assert!(
         matches!(first[..], [Action::RequireAbsent { uid, .. }] if uid == "uid-data"),
         "{plan:?}"
@@ -407,6 +409,7 @@ fn a_failed_deletion_is_reported_and_retried() {
         panic!("unexpected {actions:?}")
     };
     simulation.apply(status);
+
     assert_eq!(phase(&simulation, "disk"), "Failed");
     assert!(matches!(
         plan(&simulation).actions().next(),
@@ -499,6 +502,7 @@ fn a_claim_without_a_class_gets_the_default_one_later() {
         json!({"storageclass.kubernetes.io/is-default-class": "true"});
     let mut simulation = Simulation::new([late, class]);
     settle(&mut simulation);
+
     assert_eq!(
         simulation.get(&CLAIM, &data()).unwrap()["spec"]["storageClassName"],
         "local-path"
@@ -529,6 +533,7 @@ fn a_local_volume_is_marked_once_a_pod_has_run_with_it() {
     };
     settle(&mut simulation);
     assert!(is_unused(&simulation));
+
     let status = json!({"name": "c", "image": "i", "imageID": "", "ready": true, "restartCount": 0, "containerID": "kontiki://1"});
     simulation.edit(
         &Resource::POD,

@@ -87,6 +87,7 @@ fn the_oldest_terminated_pods_are_deleted_first() {
         &Attempt::default(),
         now(),
     );
+
     assert_eq!(summary(&plan), ["remove y"]);
 }
 

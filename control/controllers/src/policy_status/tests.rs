@@ -132,6 +132,7 @@ fn the_first_kinds_that_are_named_without_wildcards_are_checked() {
         .iter()
         .map(|version| Gvk::new("apps", version, "Deployment"))
         .collect();
+
     assert_eq!(kinds::matched(&policy, &served), first);
     assert_eq!(
         kinds::of_params(&policy, &served),
@@ -165,6 +166,7 @@ fn references_that_multiply_are_not_all_followed() {
         schemas[level.to_string()] = pair(level + 1);
     }
     let (_, schema) = widget(schemas);
+
     assert!(
         schema
             .property("spec")

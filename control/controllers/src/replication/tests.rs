@@ -107,6 +107,7 @@ fn pods_are_created_in_growing_batches() {
         })
         .filter(|n| *n > 0)
         .collect();
+
     assert_eq!(creations, [1, 2, 3]);
 }
 
@@ -139,6 +140,7 @@ fn matching_orphans_are_adopted_and_pods_that_no_longer_match_released() {
     let foreign = pod("foreign", Some("uid-another"), ready_since(-60));
     let cluster = Cluster::default().with([controller(1), mismatched, orphan, foreign]);
     let plan = summary(&planned(&cluster, &Attempt::default()));
+
     assert_eq!(
         plan,
         [
@@ -269,6 +271,7 @@ fn a_replacement_does_not_get_the_name_of_the_removed_pod() {
         &format!("uid-{first}"),
         now(),
     );
+
     assert_ne!(created(&cluster), first);
 }
 

@@ -63,6 +63,7 @@ fn an_application_is_created_updated_and_collected_despite_crashes_and_stale_lea
         ),
         (1, 1)
     );
+
     simulation.edit(
         &Resource::DEPLOYMENT,
         &key,
@@ -70,6 +71,7 @@ fn an_application_is_created_updated_and_collected_despite_crashes_and_stale_lea
     );
     settle_all(&mut simulation);
     assert_eq!(images(&simulation), "222");
+
     simulation.now = at(60);
     simulation.cluster.idle_until(simulation.now);
     simulation
@@ -77,11 +79,13 @@ fn an_application_is_created_updated_and_collected_despite_crashes_and_stale_lea
         .record_removal(&Resource::DEPLOYMENT, &key, "uid-web", simulation.now);
     settle_all(&mut simulation);
     assert_eq!(images(&simulation), "");
+
     let node = simulation.get(&Resource::NODE, &Key::cluster("n")).unwrap();
     assert_eq!(
         node["status"]["conditions"][0]["status"], "Unknown",
         "the node is dead"
     );
+
     let balancer = &simulation.get(&Resource::SERVICE, &key).unwrap()["status"]["loadBalancer"];
     assert_eq!(
         balancer["ingress"][0]["ip"], "192.0.2.1",
@@ -110,6 +114,7 @@ fn a_namespace_is_cleaned_up_and_emptied() {
             .unwrap()["data"]["token"]
             .is_string()
     );
+
     let key = Key::cluster("a");
     simulation.edit(
         &Resource::NAMESPACE,

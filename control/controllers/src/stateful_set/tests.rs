@@ -74,6 +74,7 @@ fn pods_get_a_stable_identity_and_volumes() {
         pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"],
         "data-db-5"
     );
+
     let status = simulation.get(&KIND, &key()).unwrap()["status"].clone();
     assert_eq!(
         status["currentRevision"],
@@ -135,6 +136,7 @@ fn a_rolling_update_replaces_the_highest_pod_first_down_to_the_partition() {
         delete Pod db-1
         create Pod db-1"#]]
     .assert_eq(&settle(&mut simulation));
+
     // A pod below the partition keeps its revision even if it is replaced.
     let pod = simulation
         .cluster
@@ -198,6 +200,7 @@ fn scaling_down_removes_the_highest_pod_first_and_hands_its_claim_to_the_garbage
         .get(&Key::new("a", "data-db-1"))
         .unwrap();
     assert_eq!(claim.owners()[0].kind, "Pod");
+
     // The claim is still there, so its successor has to wait.
     simulation.edit(&KIND, &key(), &json!({"spec": {"replicas": 2}}));
     assert_eq!(settle(&mut simulation), "");
@@ -218,6 +221,7 @@ fn the_set_becomes_the_controller_of_a_claim_that_it_merely_owned() {
         &json!({"metadata": {"ownerReferences": owners}}),
     );
     settle(&mut simulation);
+
     assert!(
         simulation
             .cluster
@@ -310,6 +314,7 @@ fn a_template_that_returns_gets_its_old_revision() {
                 .collect::<Vec<_>>(),
         );
     }
+
     assert_eq!(
         revisions,
         [vec![1], vec![1, 2], vec![2, 3], vec![3, 4], vec![4, 5]]

@@ -45,6 +45,7 @@ fn a_list_replaces_the_cache() {
     cache.feed(WatchEvent::InitApply(pod("b", "2", 2)));
     cache.feed(WatchEvent::InitApply(pod("c", "3", 3)));
     assert!(!cache.is_listed());
+
     let changes = cache.feed(WatchEvent::InitDone);
     assert!(cache.is_listed());
     assert_eq!(names(&cache), ["2@2", "3@3"]);
@@ -76,6 +77,7 @@ fn a_late_event_does_not_restore_an_object_we_removed() {
     );
     assert!(cache.feed(WatchEvent::Apply(pod("a", "1", 2))).is_empty());
     assert!(cache.is_empty());
+
     cache.feed(WatchEvent::Delete(pod("a", "1", 3)));
     cache.feed(WatchEvent::Apply(pod("a", "2", 4)));
     assert_eq!(
@@ -181,6 +183,7 @@ fn a_label_that_all_objects_share_costs_nothing_in_either_direction() {
     }
     let seventh = Arc::clone(cache.get(&Key::new("default", "7")).unwrap());
     VISITS.set(0);
+
     assert_eq!(
         cache.selected("default", &LabelSelector::parse("a=all,m=7,z=all").unwrap()),
         [&seventh]

@@ -98,6 +98,7 @@ mod tests {
                 &claim,
             )
         };
+
         assert!(claim("").contains("storageClassName: new"));
         assert!(claim("storageClassName: ''").contains("storageClassName: \"\""));
     }

@@ -112,6 +112,7 @@ mod tests {
                 &pod(node, cpu),
             )
         };
+
         assert!(resize("one", "2").starts_with("metadata:"));
         assert!(resize("''", "3").starts_with("metadata:"));
         assert!(resize("gone", "1").starts_with("metadata:"));

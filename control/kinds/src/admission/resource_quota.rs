@@ -296,6 +296,7 @@ mod tests {
         let cluster = quota("hard: {cpu: 1, pods: 10}")
             .and("pods", &pod("a", "400m"))
             .and("pods", &pod("b", "400m"));
+
         assert!(
             admitted(&ResourceQuota, &cluster, "pods", &pod("c", "200m")).starts_with("metadata:")
         );
@@ -390,6 +391,7 @@ mod tests {
         let gold = "scopeSelector: {matchExpressions: [{scopeName: PriorityClass, operator: In, values: [gold]}]}";
         let cluster = quota(&format!("hard: {{pods: 0}}, {gold}"));
         assert!(admitted(&ResourceQuota, &cluster, "pods", &pod).starts_with("metadata:"));
+
         let important = pod.replace("spec: {", "spec: {priorityClassName: gold, ");
         assert!(admitted(&ResourceQuota, &cluster, "pods", &important).starts_with("403"));
     }
@@ -398,6 +400,7 @@ mod tests {
     fn other_objects_are_counted() {
         let cluster = quota("hard: {count/deployments.apps: 1, configmaps: 0}")
             .and("deployments", "{metadata: {name: a, namespace: team}}");
+
         expect![[r#"403 deployments.apps "b" is forbidden: exceeded quota: q, requested: count/deployments.apps=1, used: count/deployments.apps=1, limited: count/deployments.apps=1"#]]
             .assert_eq(&admitted(&ResourceQuota, &cluster, "deployments", "{metadata: {name: b}}"));
         assert!(
@@ -433,6 +436,7 @@ mod tests {
                 &service(new),
             )
         };
+
         assert!(update("NodePort").starts_with("metadata:"));
         expect![[r#"403 services "s" is forbidden: exceeded quota: q, requested: services.loadbalancers=1, used: services.loadbalancers=0, limited: services.loadbalancers=0"#]]
             .assert_eq(&update("LoadBalancer"));

@@ -156,6 +156,7 @@ mod tests {
                 &format!("{{metadata: {{name: p}}, spec: {{{spec}}}}}"),
             )
         };
+
         expect![[r#"
             metadata:
               name: p

@@ -391,6 +391,7 @@ mod tests {
             result.starts_with("metadata:") && !result.contains("serviceAccount"),
             "{result}"
         );
+
         let with_secret = mirror.replace(
             "spec: {}",
             "spec: {volumes: [{name: v, secret: {secretName: s}}]}",

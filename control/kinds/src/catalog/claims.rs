@@ -164,6 +164,7 @@ mod tests {
             pending,
             own: Some("a"),
         };
+
         assert_eq!(
             [1, 2, 3, 4, 5].map(|number| taken.contains(&port(number))),
             [false, true, false, true, false]
@@ -190,6 +191,7 @@ mod tests {
             pending: &claims(&[4, 1, 2]),
             own: None,
         };
+
         assert_eq!(
             Vec::from_iter(taken.pod_ranges(range(0))),
             [0, 1, 2, 3, 4].map(range)

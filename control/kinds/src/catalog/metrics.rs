@@ -131,6 +131,7 @@ mod tests {
             "metadata": {"name": "n", "labels": {"a": "b"}, "creationTimestamp": "2026-01-31T12:00:00Z"},
             "timestamp": "2026-01-31T12:00:00Z", "window": "15.000s", "usage": {"cpu": "250m", "memory": "4Ki"},
         });
+
         assert_eq!(
             of_node(&node, &json!({"node": stats(250_000_000)})),
             Some(expected)
@@ -159,6 +160,7 @@ mod tests {
             )
         };
         let found = find("u").unwrap();
+
         assert_eq!(found["metadata"]["namespace"], "x");
         assert_eq!(
             found["containers"],

@@ -165,6 +165,7 @@ mod tests {
         let claim = |range: &str| Vec::from_iter(Network::parse(range).map(Claim::PodRange));
         let mut pending = Claims::default();
         pending.set("pending", claim("10.244.8.0/24"));
+
         // What changes, how many stored ranges the search can then meet, and what it finds.
         for (node, range, met, free) in [
             ("a", "10.244.0.0/24", 1, "10.244.1.0/24"),

@@ -174,6 +174,7 @@ mod tests {
             of_pod(core_v1::PodSpec::of(&object(&spec)), Requirement::Requests)["cpu"].to_string(),
             "1050m"
         );
+
         let declared = spec.replacen('{', "{resources: {requests: {cpu: 2}}, ", 1);
         assert_eq!(
             of_pod(
@@ -201,6 +202,7 @@ mod tests {
         assert_eq!(cpu("1", "1", "2", "Deferred"), "2");
         assert_eq!(cpu("1", "2", "1", "Deferred"), "2");
         assert_eq!(cpu("3", "1", "2", "Infeasible"), "2");
+
         let shrinking =
             "{spec: {resources: {requests: {cpu: 1}}}, status: {resources: {requests: {cpu: 2}}}}";
         assert_eq!(

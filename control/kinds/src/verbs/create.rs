@@ -165,6 +165,7 @@ mod tests {
         body["metadata"]["creationTimestamp"] = Value::Null;
         body["status"] = json!({"ready": true});
         let made = create(&WIDGET, Some("default"), body, &context()).unwrap();
+
         assert_eq!(
             made,
             json!({
@@ -197,6 +198,7 @@ mod tests {
         };
         assert_eq!(with("resourceVersion", "5").code, 500);
         assert_eq!(with("namespace", "other").code, 400);
+
         let nameless = with("name", "");
         assert_eq!(nameless.code, 422);
         assert!(
@@ -210,6 +212,7 @@ mod tests {
     fn nothing_can_be_created_in_a_terminating_namespace() {
         let error =
             check_namespace(&WIDGET, "going", "a", NamespaceState::Terminating).unwrap_err();
+
         assert_eq!(error.code, 403);
         assert_eq!(
             error.details.unwrap()["causes"][0]["reason"],

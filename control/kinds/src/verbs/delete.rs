@@ -330,6 +330,7 @@ mod tests {
             delete(&kind, &marked, &with(Some(60)), &context()),
             Ok(Deletion::Unchanged)
         );
+
         let Ok(Deletion::Mark(shorter)) = delete(&kind, &marked, &with(Some(5)), &context()) else {
             panic!()
         };

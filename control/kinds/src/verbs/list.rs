@@ -346,6 +346,7 @@ mod tests {
                 .map(|o| o.at)
                 .map_err(|e| e.code)
         };
+
         assert_eq!(at(""), Ok(At::Latest));
         assert_eq!(at("resourceVersion=0"), Ok(At::Any));
         assert_eq!(at("resourceVersion=7"), Ok(At::NotOlderThan(7)));

@@ -331,6 +331,7 @@ mod tests {
         let mut stale = stored();
         stale["metadata"]["resourceVersion"] = "6".into();
         assert_eq!(run(stale, Target::Main).unwrap_err().reason, "Conflict");
+
         let mut other = stored();
         other["metadata"]["uid"] = "other".into();
         assert_eq!(
@@ -343,6 +344,7 @@ mod tests {
             run(other.clone(), Target::Main).unwrap_err().reason,
             "Conflict"
         );
+
         other["metadata"]["resourceVersion"] = "6".into();
         assert_eq!(check_patched_uid(&WIDGET, &other, &stored()), Ok(()));
     }
@@ -365,6 +367,7 @@ mod tests {
         )
         .unwrap();
         assert!(matches!(done, Update::Remove(_)));
+
         let mut more = old.clone();
         more["metadata"]["finalizers"] = json!(["test.io/hold", "test.io/more"]);
         let refused = update(

@@ -130,6 +130,7 @@ mod tests {
             panic!("a bug");
         });
         let event = next_event();
+
         assert_eq!(
             (event.about.name.as_deref(), event.reason),
             (Some("odd"), PANIC_REASON)

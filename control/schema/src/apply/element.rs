@@ -218,6 +218,7 @@ mod tests {
             r#"k:{"containerPort":80,"protocol":"TCP"}"#
         );
         assert_eq!(Element::parse("z:new"), Err(NotRead::Unknown));
+
         for invalid in ["", "f", "spec", "k:{", "k:{}x", "i:x", "v:"] {
             assert!(
                 matches!(Element::parse(invalid), Err(NotRead::Invalid(_))),
@@ -254,6 +255,7 @@ mod tests {
             .iter()
             .map(|text| Element::parse(text).unwrap())
             .collect();
+
         assert!(elements.is_sorted());
         assert_eq!(
             Element::parse("v:1").unwrap(),

@@ -302,6 +302,7 @@ mod tests {
             ]
         );
         assert!(FieldSet::decode(&json!({})).unwrap().is_empty());
+
         let error = FieldSet::decode(&json!({"f:a": {"x": {}}})).unwrap_err();
         assert!(error.contains("2 characters long"), "{error}");
     }

@@ -244,6 +244,7 @@ mod tests {
     #[test]
     fn inapplicable_patches_are_422_and_malformed_ones_400() {
         let doc = json!({"a": 1});
+
         assert_eq!(
             patched(&doc, &json!([{"op": "test", "path": "/a", "value": 2}])),
             Err(422)
@@ -291,6 +292,7 @@ mod tests {
                 Err(error) => refused = Some(error.code),
             }
         }
+
         assert_eq!(refused, Some(413));
         assert!(nesting::depth(&doc) <= limits::OBJECT_DEPTH_MAX);
         assert!(serde_json::from_str::<Value>(&doc.to_string()).is_ok());

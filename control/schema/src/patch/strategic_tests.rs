@@ -177,6 +177,7 @@ fn retain_keys_removes_other_union_members() {
         &json!({"spec": {"volumes": [{"name": "v", "hostPath": {"path": "/x"}}]}}),
     );
     let uncovered = json!({"spec": {"strategy": {"$retainKeys": ["type"], "rollingUpdate": {}}}});
+
     assert_eq!(
         refused(DEPLOYMENT, &json!({"spec": {"strategy": {}}}), &uncovered),
         422
@@ -226,6 +227,7 @@ fn malformed_patches_are_rejected() {
         500
     );
     assert_eq!(refused(POD, &doc, &json!([1])), 400);
+
     let disordered = json!({"spec": {"$setElementOrder/containers": [{"name": "a"}, {"name": "b"}],
         "containers": [{"name": "b"}, {"name": "a"}]}});
     assert_eq!(refused(POD, &doc, &disordered), 400);
@@ -257,6 +259,7 @@ fn an_item_cannot_be_merged_again_and_again() {
         )
     };
     assert!(patched(crate::limits::PATCH_REPETITIONS_MAX).is_ok());
+
     let refused = patched(crate::limits::PATCH_REPETITIONS_MAX + 1).unwrap_err();
     assert_eq!(
         refused.message,

@@ -62,6 +62,7 @@ fn zeros_are_kept_for_pointers_only() {
         A3dlYhpsChwKABIAGgAiACoAMgA4AEIAWgoKA2FwcBIDd2ViEkwSLgoFbmdpbngSBW5naW54KgAyCgoAEAAYUCIAKgBCAGoAcgCAAQCIAQCQAQCi\
         AQAaADIAQgBKAFIAWABgAGgAggEAigEAmgEAwgEAIgIKACgAOAAaDAgAEAAYACAAKAA4ABoAIgA=";
     let (_, value) = decode(&STANDARD.decode(body).unwrap()).unwrap();
+
     assert_eq!(value["spec"]["replicas"], json!(0));
     assert_eq!(
         value["spec"]["minReadySeconds"],
@@ -169,6 +170,7 @@ fn wrapped_lists_and_negative_numbers_are_decoded() {
         value["status"]["user"]["extra"],
         json!({"scopes": ["a", "b"]})
     );
+
     let minus_one = [vec![1 << 3], vec![0xff; 9], vec![1]].concat();
     let (_, value) = decode(&envelope("v1", "DeleteOptions", &minus_one)).unwrap();
     assert_eq!(value["gracePeriodSeconds"], json!(-1));
@@ -219,6 +221,7 @@ fn lists_and_events_are_encoded() {
     let bytes = encode(&list, &Gvk::new("", "v1", "ConfigMapList")).unwrap();
     let raw = Unknown::parse(bytes.strip_prefix(MAGIC).unwrap()).unwrap();
     assert_eq!((raw.api_version, raw.kind), ("v1", "ConfigMapList"));
+
     let mut fields = Reader::new(raw.raw);
     let mut tags = Vec::new();
     while let Some((tag, _)) = fields.next().unwrap() {

@@ -339,6 +339,7 @@ mod tests {
                 }
             }
         }
+
         assert!(accepted > 1000, "{accepted}");
     }
 }

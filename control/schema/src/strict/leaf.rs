@@ -115,6 +115,7 @@ mod tests {
         ] {
             assert_eq!(read(element, value), Ok(kept));
         }
+
         assert_eq!(
             read(Element::Int32, json!(3_000_000_000_i64)),
             Err(Invalid::Number("3000000000".to_owned()))

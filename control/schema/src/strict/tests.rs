@@ -35,9 +35,11 @@ fn unknown_fields_are_pruned_and_reported_with_their_path() {
         "unknown field \"spec.containers[1].env[0].val\"",
     ];
     assert_eq!(decoded.strict_errors, expected);
+
     let pruned = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "labels": {"any": "thing"}},
         "spec": {"containers": [{"name": "a"}, {"name": "b", "env": [{"name": "E"}]}]}});
     assert_eq!(decoded.value, pruned);
+
     let mut whole: Value = serde_json::from_str(raw).unwrap();
     // A patched object has sorted keys upstream.
     let sorted = [expected[0], expected[2], expected[1]];
@@ -49,6 +51,7 @@ fn unknown_fields_are_pruned_and_reported_with_their_path() {
 fn duplicate_fields_are_reported_and_the_last_wins() {
     let raw = r#"{"spec": {"nodeName": "a", "nodeName": "b", "nodeName": "c"}, "metadata": {"labels": {"x": "1", "x": "2"}}}"#;
     let decoded = check(&pod(), raw.as_bytes()).unwrap();
+
     assert_eq!(
         decoded.strict_errors,
         [
@@ -176,6 +179,7 @@ fn strict_errors_are_limited_in_number_and_length() {
         strict_errors(&format!("{{{}}}", many.join(","))).len(),
         limits::STRICT_ERRORS_MAX
     );
+
     let long = "k".repeat(1 << 20);
     let below = vec!["\"a\": 1"; 1000].join(",");
     let errors = duplicates(format!("{{\"{long}\": {{{below}}}}}").as_bytes());
@@ -202,6 +206,7 @@ fn bytes_are_stored_as_one_line_of_base64() {
     ] {
         assert_eq!(read(data), Ok(json!("b25lIQ==")));
     }
+
     assert!(
         read(json!("b25l\nI?=="))
             .unwrap_err()
@@ -286,6 +291,7 @@ fn expansion_and_depth_of_yaml_are_limited() {
         );
     }
     let deep = format!("{}x", "- ".repeat(limits::OBJECT_DEPTH_MAX));
+
     assert!(
         plain_yaml(deep.as_bytes()).is_ok(),
         "the maximum depth fits onto the stack"
@@ -312,6 +318,7 @@ fn schemas_of_custom_resources_have_simpler_forms() {
         valid.strict_errors,
         [r#"unknown field "spec.versions[0].schema.openAPIV3Schema.nonsense""#]
     );
+
     let schema = &valid.value["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
     assert_eq!(
         *schema,
@@ -324,6 +331,7 @@ fn schemas_of_custom_resources_have_simpler_forms() {
             .strict_errors
             .is_empty()
     );
+
     let error = decoded(r#"{"additionalProperties": "yes"}"#).unwrap_err();
     assert!(
         error.message.ends_with("boolean or JSON schema expected"),

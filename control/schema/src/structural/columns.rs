@@ -141,6 +141,7 @@ mod tests {
             "spec": {"list": ["a"], "n": 3.7, "s": "text"},
         });
         let cells = columns.cells(&object, |time| format!("since {time}"));
+
         assert_eq!(
             json!(cells),
             json!([

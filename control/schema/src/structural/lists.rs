@@ -109,6 +109,7 @@ mod tests {
             .iter()
             .map(|e| format!("{}: {}", e.field, e.message))
             .collect();
+
         assert_eq!(
             texts,
             [

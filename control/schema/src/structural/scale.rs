@@ -159,16 +159,19 @@ mod tests {
         let mut object =
             json!({"metadata": {"name": "a"}, "status": {"size": 2, "selector": "app=a"}});
         assert!(paths.read(&object).unwrap_err().contains("does not exist"));
+
         paths.write(&mut object, 3);
         let scale = paths.read(&object).unwrap();
         assert_eq!(scale["spec"], json!({"replicas": 3}));
         assert_eq!(scale["status"], json!({"replicas": 2, "selector": "app=a"}));
+
         paths.write(&mut object, -1);
         let errors = paths.validate(&object);
         assert_eq!(
             errors[0].message,
             "Invalid value: -1: should be a non-negative integer"
         );
+
         let errors = paths.validate(&json!({"status": {"selector": {"app": "a"}}}));
         let why = ".status.selector accessor error: map[app:a] is of the type map[string]interface {}, expected string";
         assert_eq!(

@@ -410,11 +410,13 @@ mod tests {
         let ports = schema.field("ports").unwrap();
         assert_eq!(ports.list_type(), Some(ListType::Map));
         assert_eq!(ports.list_map_keys().collect::<Vec<_>>(), ["port"]);
+
         let port = ports.item().unwrap().field("port").unwrap();
         assert_eq!(
             (port.type_, port.limits.as_ref().unwrap().minimum),
             (Type::Integer, Some(1.0))
         );
+
         let labels = schema.field("labels").unwrap();
         assert_eq!(labels.map_type(), Some(MapType::Atomic));
         assert_eq!(labels.field("app").unwrap().type_, Type::String);

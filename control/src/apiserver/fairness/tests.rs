@@ -207,6 +207,7 @@ fn free_seats_go_to_the_user_with_the_fewest() {
         other => panic!("{user}: {other:?}"),
     };
     let waiting = [wait("flood"), wait("ada"), wait("ada"), wait("bob")];
+
     // Ada queued before Bob. Then Bob has fewer seats than Ada, and finally the flood has the
     // fewest.
     let next: Vec<Vec<u64>> = flood[..3]
@@ -226,6 +227,7 @@ fn abandoned_requests_are_skipped_and_unclaimed_seats_stay_free() {
         take_all(&mut seats, level, "b"),
     );
     let gone = ticket(seats.arrive(flow(level, "c"), NOW));
+
     assert!(seats.leave(&gone, NOW).is_empty());
     assert!(seats.leave(&first[0], NOW).is_empty());
     assert!(matches!(
@@ -253,11 +255,13 @@ fn a_users_queue_is_bounded_and_retry_after_follows_its_pace() {
         }
     };
     assert_eq!(fill(&mut seats), (limits::WAITING_PER_USER_MAX, 1));
+
     // Other users are unaffected.
     assert!(matches!(
         seats.arrive(flow(level, "b"), NOW),
         Outcome::Run(_)
     ));
+
     // Seats were held for eight seconds, so the estimate rises.
     for ended in &running {
         seats.leave(ended, NOW + Duration::from_secs(8));
@@ -309,6 +313,7 @@ fn writes_that_hang_in_some_namespaces_leave_seats_for_the_others() {
         }
     };
     assert_eq!(running.len(), 5);
+
     // It does not queue behind the same controller's writes to the slow namespace.
     assert!(seats.leave(&running[0], NOW).contains(&waiting.number()));
 }

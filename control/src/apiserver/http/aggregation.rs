@@ -260,6 +260,7 @@ mod tests {
         headers.insert(CONNECTION, HeaderValue::from_static("x-remote-user"));
         let groups = vec!["system:masters ".to_owned(), "dev".to_owned()];
         name_user(&mut headers, &User::new("ann", groups)).unwrap();
+
         assert_eq!(
             (
                 headers.len(),

@@ -359,6 +359,7 @@ mod tests {
             {"name": "pods/log", "kind": "Log", "verbs": ["get"]},
         ]});
         let found = remote_resources(&list, "m.io", "v1");
+
         assert_eq!(
             found[0]["responseKind"],
             json!({"group": "m.io", "version": "v1", "kind": "PodMetrics"})

@@ -74,6 +74,7 @@ mod tests {
             rooms.each_ref().map(Option::is_some),
             [true, false, true, false, true, true, false]
         );
+
         drop(rooms);
         assert!(room("joe", "e").is_some());
     }

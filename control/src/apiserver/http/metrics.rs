@@ -433,6 +433,7 @@ mod tests {
             lines(&metrics, "apiserver_request_total"),
             [total(200), total(404)]
         );
+
         let count = format!("apiserver_request_duration_seconds_count{{{labels}}} 2");
         assert_eq!(
             lines(&metrics, "apiserver_request_duration_seconds_count"),
@@ -456,6 +457,7 @@ mod tests {
             active.len() == 1 && active[0].contains("verb=\"WATCH\"") && active[0].ends_with(" 1"),
             "{active:?}"
         );
+
         drop(response);
         assert!(lines(&metrics, "apiserver_longrunning").is_empty());
         assert!(lines(&metrics, "apiserver_request_sli").is_empty());

@@ -282,10 +282,12 @@ mod tests {
         );
         assert_eq!(format("application/json, */*"), Ok(Format::Json));
         assert_eq!(format("application/cbor"), Err(406));
+
         let discovery =
             "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
         assert_eq!(aggregated(&accept(discovery)), Some("v2"));
         assert_eq!(aggregated(&accept("application/json")), None);
+
         let openapi = |text: &str| openapi_v2(&accept(text)).map_err(|e| e.code);
         let protobuf = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
         assert_eq!(openapi(protobuf), Ok(openapi::Encoding::Protobuf));

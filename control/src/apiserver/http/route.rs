@@ -194,11 +194,13 @@ mod tests {
             ("pods", Some("a"))
         );
         assert_eq!(pods.subresource.as_deref(), Some("log"));
+
         let all = path("/apis/batch/v1/jobs");
         assert_eq!(
             (all.group.as_str(), all.namespace, all.name),
             ("batch", None, None)
         );
+
         let namespace = path("/api/v1/namespaces/x/finalize");
         assert_eq!(
             (namespace.resource.as_str(), namespace.name.as_deref()),
@@ -206,6 +208,7 @@ mod tests {
         );
         assert_eq!(namespace.subresource.as_deref(), Some("finalize"));
         assert!(path("/api/v1/watch/pods").watch);
+
         let proxy = path("/api/v1/namespaces/default/services/https:a:web/proxy/b/c/");
         assert_eq!(
             (proxy.name.as_deref(), proxy.subresource.as_deref()),

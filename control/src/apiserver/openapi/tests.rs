@@ -31,6 +31,7 @@ fn the_index_links_to_every_group_version() {
             "{path}"
         );
     }
+
     assert!(index["paths"]["api/v1"].is_object());
     assert!(
         documents
@@ -89,6 +90,7 @@ fn every_kind_has_a_schema_with_descriptions() {
             .unwrap()
             .starts_with("Specification of the desired behavior")
     );
+
     let containers = &schemas["io.k8s.api.core.v1.PodSpec"]["properties"]["containers"];
     assert_eq!(
         containers["items"]["$ref"],
@@ -131,6 +133,7 @@ fn documents_are_built_once_and_small() {
     assert_eq!(first.gzip.as_ptr(), second.gzip.as_ptr(), "the same bytes");
     assert_eq!(first.etag, second.etag);
     assert!(first.gzip.len() < 250_000, "{} bytes", first.gzip.len());
+
     let again = OpenApi::new(catalog::kinds()).document(&core).unwrap();
     assert_eq!(again.etag, first.etag, "servers build identical documents");
     let everything = documents
@@ -213,6 +216,7 @@ fn v2_definitions_have_merge_keys_and_descriptions() {
             .unwrap()
             .starts_with("Specification of the desired behavior")
     );
+
     let pod = &definitions["io.k8s.api.core.v1.PodSpec"]["properties"];
     assert_eq!(pod["containers"]["x-kubernetes-patch-merge-key"], "name");
     assert_eq!(pod["containers"]["x-kubernetes-patch-strategy"], "merge");
@@ -220,11 +224,13 @@ fn v2_definitions_have_merge_keys_and_descriptions() {
         pod["volumes"]["x-kubernetes-patch-strategy"],
         "merge,retainKeys"
     );
+
     let port = &definitions["io.k8s.apimachinery.pkg.util.intstr.IntOrString"];
     assert_eq!(
         (&port["type"], &port["format"]),
         (&json!("string"), &json!("int-or-string"))
     );
+
     let quantity = &definitions["io.k8s.apimachinery.pkg.api.resource.Quantity"];
     assert_eq!(
         (&quantity["type"], quantity.get("format")),
@@ -241,6 +247,7 @@ fn v2_paths_announce_dry_runs() {
         patch["x-kubernetes-group-version-kind"],
         json!({"group": "", "kind": "Pod", "version": "v1"})
     );
+
     let parameters = patch["parameters"].as_array().unwrap();
     let dry_run = parameters.iter().find(|p| p["name"] == "dryRun").unwrap();
     assert_eq!(

@@ -70,6 +70,7 @@ async fn reads_are_retried_and_writes_are_not() {
     let servers = || async { vec![config(server(UNAVAILABLE).await), config(server(OK).await)] };
     let reading = client(servers().await).unwrap();
     assert_eq!(send(&reading, Method::GET).await.unwrap(), StatusCode::OK);
+
     let writing = client(servers().await).unwrap();
     assert_eq!(
         send(&writing, Method::POST).await.unwrap(),

@@ -57,6 +57,7 @@ fn files_keep_mode_owner_and_time() {
         (meta.permissions().mode() & 0o7777, meta.uid(), meta.mtime()),
         (0o4711, 12, 1_000_000)
     );
+
     let meta = std::fs::metadata(dir.path().join("layer/etc")).unwrap();
     assert_eq!(
         (meta.permissions().mode() & 0o7777, meta.mtime()),
@@ -75,6 +76,7 @@ fn no_entry_leaves_the_layer() {
         raw(b, EntryType::Regular, "trap/planted", "", b"x");
     });
     let dir = accepted(&bytes);
+
     assert_eq!(
         std::fs::read_dir(outside.path()).unwrap().count(),
         0,
@@ -277,6 +279,7 @@ fn errors_name_unsupported_formats() {
             .to_string()
             .contains("only gzip and zstd are supported")
     );
+
     let sparse = archive(|b| {
         b.append_pax_extensions([("GNU.sparse.major", &b"1"[..])])
             .unwrap();
@@ -341,6 +344,7 @@ fn links_in_a_layer_change_nothing_on_the_node() {
         raw(b, Symlink, "/../../b/link", "/", b"");
     })
     .unwrap();
+
     // A hard link to a file outside, through a symbolic link.
     attack(|b, node| {
         raw(b, Symlink, "dir", node, b"");
@@ -357,6 +361,7 @@ fn links_in_a_layer_change_nothing_on_the_node() {
         )
     })
     .unwrap_err();
+
     // The magic links of /proc lead to open directories of this process.
     attack(|b, _| {
         raw(b, Symlink, "dir", "/proc/self/cwd", b"");
@@ -428,6 +433,7 @@ fn the_last_entry_of_a_name_wins() {
             .for_each(|(kind, link)| raw(b, *kind, "name", link, b""))
     });
     let dir = accepted(&bytes);
+
     assert!(
         std::fs::symlink_metadata(dir.path().join("layer/name"))
             .unwrap()
@@ -487,12 +493,14 @@ fn invalid_names_and_owners_are_errors() {
             .unwrap()
     });
     assert!(result.unwrap_err().to_string().contains("too long"));
+
     let deep = "d/".repeat(4000);
     attack(|b, _| {
         b.append_data(&mut header(EntryType::Regular, 0, 0o644), &deep, &[][..])
             .unwrap()
     })
     .unwrap_err();
+
     // To `chown`, this id means "unchanged", and the owner is root.
     let result = attack(|b, _| {
         let mut header = header(EntryType::Regular, 0, 0o4755);
@@ -580,6 +588,7 @@ fn decompression_bombs_are_rejected() {
         error.to_string().contains("expands to more than 100 times"),
         "{error}"
     );
+
     unpacked_within(
         &bomb,
         Budget {
@@ -588,6 +597,7 @@ fn decompression_bombs_are_rejected() {
         },
     )
     .unwrap();
+
     // A sparse file is a bomb without compression: a map of holes and no data.
     let mut sparse = header(EntryType::GNUSparse, 0, 0o644);
     sparse.set_path("hole").unwrap();
@@ -637,6 +647,7 @@ fn the_total_length_of_directory_paths_is_limited() {
 fn a_layer_leaves_a_reserve_on_the_disk() {
     use rustix::mount::{MountFlags, mount};
     let dir = tempfile::tempdir().unwrap();
+
     // In the thread's own mount namespace, so that nothing stays mounted after a failure.
     let unpacking = || {
         crate::runtime::unshare_mounts_of_thread().unwrap();

@@ -121,6 +121,7 @@ mod tests {
         ] {
             assert_eq!(parse(header), Some(Challenge::Bearer(url.to_owned())));
         }
+
         assert_eq!(parse("Basic realm=\"x\""), Some(Challenge::Basic));
         assert_eq!(parse("Negotiate"), None);
         assert_eq!(parse("Bearer service=\"x\""), None);

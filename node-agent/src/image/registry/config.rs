@@ -265,6 +265,7 @@ mod tests {
             username: "u".into(),
             password: "0123".into(),
         };
+
         assert_eq!(read(text).unwrap().credentials, [expected]);
     }
 

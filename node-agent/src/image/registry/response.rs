@@ -175,6 +175,7 @@ mod tests {
             retry_after(&headers, "2026-01-01T00:00:00Z".parse().unwrap())
                 .map(|delay| delay.as_secs())
         };
+
         assert_eq!(seconds("7", ""), Some(7));
         assert_eq!(seconds("Thu, 01 Jan 2026 00:01:00 GMT", ""), Some(60));
         assert_eq!(
@@ -192,6 +193,7 @@ mod tests {
     fn a_message_is_one_short_line() {
         let errors =
             br#"{"errors": [{"code": "A", "message": "one\n\u001b[2J"}, {"code": "DENIED"}]}"#;
+
         assert_eq!(message(errors, false).unwrap(), r"one\n\u001b[2J; DENIED");
         assert_eq!(
             message(br#"{"details": "wrong password"}"#, false).unwrap(),

@@ -73,6 +73,7 @@ mod tests {
                 start + RETRY_AFTER_KEPT_MAX - Duration::from_secs(5),
             )
             .unwrap_err();
+
         assert_eq!(
             error.to_string(),
             "busy (Retry-After: not asking again for 5 s)"

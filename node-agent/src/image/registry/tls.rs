@@ -112,6 +112,7 @@ mod tests {
                 .check(certificate.der(), &[], &name.try_into().unwrap(), now)
                 .is_ok()
         };
+
         assert!(is_valid(&["host"], &[], "host", 2005) && is_valid(&[], &[], "common", 2005));
         assert!(!is_valid(&["host"], &[], "common", 2005) && !is_valid(&[], &[], "host", 2005));
         assert!(!is_valid(&["host"], &[], "host", 1995) && !is_valid(&["host"], &[], "host", 2015));

@@ -211,6 +211,7 @@ mod tests {
             "http://storage.example/blob?X-Signature=0123",
         )
         .unwrap_err();
+
         assert!(!error.to_string().contains("0123"), "{error}");
     }
 }

@@ -130,6 +130,7 @@ fn a_file_is_rewritten_in_place() {
         .unwrap()
         .read_to_string(&mut text)
         .unwrap();
+
     assert_eq!(
         (
             text.as_str(),
@@ -160,6 +161,7 @@ fn foreign_and_shared_directories_are_rejected() {
     std::os::unix::fs::chown(&foreign, Some(65534), None).unwrap();
     std::fs::create_dir(&shared).unwrap();
     std::fs::set_permissions(&shared, std::fs::Permissions::from_mode(0o1777)).unwrap();
+
     assert!(
         make_private(&foreign)
             .unwrap_err()

@@ -23,10 +23,12 @@ fn symlinks_are_removed_and_not_followed() {
     rustix::fs::mknodat(CWD, tree.join("a/fifo"), FileType::Fifo, Mode::RWXU, 0).unwrap();
     remove_tree(&tree).unwrap();
     assert!(!tree.exists() && outside.join("kept").is_dir());
+
     // The root of the tree may itself be a symlink.
     symlink(&outside, &tree).unwrap();
     remove_tree(&tree).unwrap();
     assert!(tree.symlink_metadata().is_err() && outside.join("kept").is_dir());
+
     remove_tree(&tree).unwrap();
     remove_tree(&dir.path().join("absent/tree")).unwrap();
 }
@@ -54,6 +56,7 @@ fn deep_trees_do_not_overflow_the_stack() {
             .join()
             .unwrap();
     });
+
     assert!(!tree.exists());
 }
 
@@ -79,6 +82,7 @@ fn mounts_in_a_tree_are_left_alone() {
     std::fs::create_dir_all(tree.join("a/b/mounted")).unwrap();
     std::fs::write(tree.join("a/file"), "x").unwrap();
     std::fs::create_dir_all(disk.join("deep/inner")).unwrap();
+
     // In the mount namespace of a thread, so that a failing test leaves no mount.
     std::thread::scope(|scope| {
         let test = || {
@@ -95,6 +99,7 @@ fn mounts_in_a_tree_are_left_alone() {
         };
         scope.spawn(test).join().unwrap();
     });
+
     // Without the mount, the tree can be removed.
     remove_tree(&tree).unwrap();
     assert!(!tree.exists() && disk.join("deep/inner").is_dir());

@@ -88,6 +88,7 @@ mod tests {
     fn streams_are_parsed() {
         let parse =
             |text| StreamOptions::parse(&query(text)).map(|o| (o.stdin, o.stdout, o.stderr, o.tty));
+
         assert_eq!(
             parse("input=1&output=1&error=1"),
             Ok((true, true, true, false))

@@ -224,6 +224,7 @@ mod tests {
                 .contains("client supports [v9], server accepts [v4.channel.k8s.io v3")
         );
         assert!(spdy(&[]).unwrap_err().contains("does not exist in request"));
+
         let names = SOCKET_PROTOCOLS.map(|protocol| protocol.name);
         assert_eq!(
             choose(&HeaderMap::new(), &SEC_WEBSOCKET_PROTOCOL, &names),

@@ -302,6 +302,7 @@ mod tests {
             &end,
         ]
         .concat();
+
         assert_eq!(decode(&frames, frames.len()).unwrap(), whole);
         assert_eq!(decode(&frames, 1).unwrap(), bytewise);
     }

@@ -97,6 +97,7 @@ mod tests {
         let set = set_cookie(cookie, &visit, c).unwrap();
         let (pair, attributes) = set.to_str().unwrap().split_once("; ").unwrap();
         assert_eq!(attributes, "Path=/app; Max-Age=60; Secure; HttpOnly");
+
         let headers = HeaderMap::from_iter([(
             COOKIE,
             format!("ä=1; route=old; {pair}").try_into().unwrap(),

@@ -190,6 +190,7 @@ mod tests {
                 .map(name)
                 .into()
         );
+
         let secrets = [
             ("shop", "shop.org"),
             ("wildcard", "*.shop.org"),
@@ -247,6 +248,7 @@ mod tests {
             read(&secret(&["fallback"])).unwrap(),
         );
         let certificates = Certificates::new(&all, &owners, &secrets.into(), fallback);
+
         assert_eq!(
             ["shop.org", "other.org"].map(|host| names(&certificates.find(Some(host))).len()),
             [1, 2]
@@ -268,6 +270,7 @@ mod tests {
         assert_eq!(with("tls.crt", None), "it has no tls.crt");
         assert_eq!(with("tls.crt", Some(b"")), "no certificate");
         assert!(with("tls.key", Some(b"nonsense")).starts_with("invalid private key: "));
+
         let foreign = &other.data.as_ref().unwrap()["tls.key"].0;
         assert!(with("tls.key", Some(foreign)).contains("does not belong"));
     }

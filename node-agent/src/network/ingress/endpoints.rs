@@ -190,6 +190,7 @@ mod tests {
                 "{service} {port:?}"
             );
         }
+
         assert_eq!(
             find(
                 &super::tests::objects("None", &[]),

@@ -186,6 +186,7 @@ mod tests {
             .map(|(name, value)| format!("{name}: {}\n", value.to_str().unwrap()));
         let mut lines = Vec::from_iter(lines);
         lines.sort();
+
         expect![[r"
             GET /check?for=%2Fprivate%3Fb
             cookie: a=1

@@ -148,6 +148,7 @@ mod tests {
                 .iter()
                 .all(|credentials| admits(&users, credentials))
         );
+
         for credentials in [
             "ann:x",
             "ann:",

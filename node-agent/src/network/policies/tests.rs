@@ -330,6 +330,7 @@ fn a_selected_pod_is_isolated_in_the_directions_of_the_policy() {
         "web      db       5432    no
          db       web      80      no",
     );
+
     // Without `policyTypes`, rules for egress isolate in both directions.
     check(
         &[(
@@ -392,6 +393,7 @@ fn peers_are_found_by_pod_and_namespace() {
          log      db       5432    yes
          office   db       5432    no",
     );
+
     // Both at once: these pods in these namespaces.
     let both = json!({"namespaceSelector": team("money"), "podSelector": app("card")});
     check(
@@ -403,6 +405,7 @@ fn peers_are_found_by_pod_and_namespace() {
          web-bank db       5432    no
          web      db       5432    no",
     );
+
     // One after the other: either is enough.
     let either = json!([{"namespaceSelector": team("money")}, {"podSelector": app("web")}]);
     check(
@@ -477,6 +480,7 @@ fn blocks_have_exceptions() {
          web      db       5432    no
          web      internet icmp    yes",
     );
+
     // Pods have addresses, too. IPv6 matches none of them.
     let blocks = json!([{"ipBlock": {"cidr": "10.2.0.3/32"}}, {"ipBlock": {"cidr": "::/0"}}]);
     check(
@@ -527,6 +531,7 @@ fn ports_are_numbers_names_or_ranges() {
          card     web      80      no
          card     web      icmp    no",
     );
+
     // Every pod has its own port of this name, or none.
     check(
         &ports(json!([{"port": "http"}, {"port": "dns", "protocol": "UDP"}])),

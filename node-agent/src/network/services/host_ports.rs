@@ -100,6 +100,7 @@ mod tests {
                 route.backends.first().unwrap().port
             )
         };
+
         assert_eq!(
             routes.iter().map(shown).collect::<Vec<_>>(),
             [

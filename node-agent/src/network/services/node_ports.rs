@@ -270,6 +270,7 @@ mod tests {
             name: "s".to_owned(),
         };
         let mut ports = NodePorts::new(1024);
+
         // The second time, the agent itself has the port.
         for _ in 0..2 {
             let mut routes = all.clone();
@@ -357,6 +358,7 @@ mod tests {
             .len()
         };
         assert_eq!(["a", "a", "b", "c"].map(&mut count), [2, 2, 2, 0]);
+
         ports.release(&name("a"), &BTreeMap::new());
         assert_eq!(
             claim(&mut ports, "c", [127, 0, 0, 1], Protocol::Sctp, &[2]),

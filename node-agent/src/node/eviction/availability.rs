@@ -136,6 +136,7 @@ mod tests {
                 .iter()
                 .filter(move |observation| observation.signal == signal)
         };
+
         // A limit above the machine's memory is none.
         let memory: Vec<_> = of(Signal::Memory)
             .map(|observation| observation.capacity - observation.available)

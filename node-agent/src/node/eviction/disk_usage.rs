@@ -151,6 +151,7 @@ mod tests {
         std::os::unix::fs::symlink(outside.path(), dir.path().join("link")).unwrap();
         let error = measure(dir.path(), "link".as_ref()).unwrap_err();
         assert_eq!(error.raw_os_error(), Some(libc::ELOOP));
+
         // Sparse: only blocks that were written count.
         std::fs::File::create(dir.path().join("sparse"))
             .unwrap()

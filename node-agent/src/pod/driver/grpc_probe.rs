@@ -168,6 +168,7 @@ mod tests {
         assert_eq!(&encode("ab")[..], [0, 0, 0, 0, 4, 0x0a, 2, b'a', b'b']);
         let long = encode(&"x".repeat(300));
         assert_eq!(long[4..8], [47, 0x0a, 0xac, 0x02]);
+
         let rows: [(&[u8], Option<i32>); 6] = [
             (&[0, 0, 0, 0, 0], Some(0)),
             (&[0, 0, 0, 0, 2, 8, 1], Some(1)),

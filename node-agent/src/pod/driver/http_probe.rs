@@ -421,6 +421,7 @@ mod tests {
             "User-Agent: kube-probe/kontiki",
             "X-A: b",
         ];
+
         assert_eq!((result, lines.as_slice()), (Ok(None), expected.as_slice()));
     }
 
@@ -437,6 +438,7 @@ mod tests {
         };
         let (result, request) =
             check(action, &["302 Found\r\nlocation: d?e={f}|`^\\ g", "200 OK"]).await;
+
         assert_eq!(result, Ok(None));
         assert!(
             request.starts_with("GET /a%20b/d?e={f}|`^\\%20g HTTP/1.1\r\nHost: app.example\r\n"),

@@ -330,6 +330,7 @@ mod tests {
             })
             .to_owned()
         };
+
         assert_eq!(of("debian"), "Always");
         assert_eq!(of("localhost:5000/debian"), "Always");
         assert_eq!(of("debian:latest"), "Always");

@@ -74,11 +74,13 @@ mod tests {
                 .now_or_never()
                 .is_none()
         );
+
         check.waiting.remove("deleted");
         check.waiting.insert("late".to_owned(), Arc::default());
         respond.send(Node::default()).unwrap();
         let (pods, node) = check.next(|| async { None }).await;
         assert_eq!((pods.len(), node.is_some()), (2, true));
+
         let (pods, node) = check.next(|| async { None }).await;
         assert_eq!(
             (pods, node),

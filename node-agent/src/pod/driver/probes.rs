@@ -385,6 +385,7 @@ mod tests {
         let words = ["$(A)", "$(B)", "$$(A)", "$(C)x"]
             .map(str::to_owned)
             .to_vec();
+
         assert_eq!(
             expanded(
                 &ExecAction {

@@ -187,6 +187,7 @@ mod tests {
         let patch = sync.begin(status.clone(), now).unwrap();
         sync.overwritten();
         assert_eq!(sync.begin(status.clone(), now), None);
+
         sync.complete(
             Saved {
                 patch,
@@ -227,6 +228,7 @@ mod tests {
         sync.exit_received(exit.clone());
         sync.exit_processed("id");
         let patch = sync.begin(status, now).unwrap();
+
         assert_eq!(
             sync.complete(
                 Saved {

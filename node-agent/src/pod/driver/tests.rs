@@ -486,6 +486,7 @@ async fn an_exit_is_reported_to_the_api_before_it_is_acknowledged() {
     }
     let hosts = std::fs::read_to_string(fixture.files.hosts("u1")).unwrap();
     assert!(hosts.contains("10.1.0.2\tp\n"), "{hosts}");
+
     fixture.exit(0).await;
     fixture.fakes.wait_for("remove sandbox").await;
     let (reported, acked, removed) = (
@@ -498,6 +499,7 @@ async fn an_exit_is_reported_to_the_api_before_it_is_acknowledged() {
         "{}",
         fixture.fakes.log()
     );
+
     fixture.delete().await;
     fixture.fakes.wait_for("worker ended").await;
     assert!(fixture.fakes.index_of("delete u1") > removed);
@@ -531,6 +533,7 @@ async fn containers_restart_while_the_api_is_down_but_exits_are_not_acknowledged
     *fixture.fakes.is_api_down.lock() = false;
     fixture.fakes.wait_for("ack c 0").await;
     let last = fixture.fakes.statuses.lock().last().cloned().unwrap();
+
     assert_eq!(last["containerStatuses"][0]["restartCount"], 1);
     assert_eq!(
         last["containerStatuses"][0]["lastState"]["terminated"]["exitCode"],
@@ -566,6 +569,7 @@ async fn a_termination_message_is_kept_until_the_api_has_the_exit() {
     fixture.exit(7).await;
     fixture.fakes.wait_for("status failed").await;
     assert_eq!(std::fs::read_to_string(&file).unwrap_or_default(), "bye");
+
     *fixture.fakes.is_api_down.lock() = false;
     fixture.fakes.wait_for("remove c").await;
     let last = fixture.fakes.statuses.lock().last().cloned().unwrap();
@@ -592,6 +596,7 @@ async fn deletion_stops_the_container_and_then_removes_the_pod() {
         "worker ended",
     ];
     let indexes = order.map(|text| fixture.fakes.index_of(text));
+
     assert!(indexes.is_sorted(), "{}", fixture.fakes.log());
     assert!(
         fixture.fakes.index_of("remove sandbox") < fixture.fakes.index_of("delete u1"),
@@ -623,6 +628,7 @@ async fn an_imported_image_satisfies_always_while_the_registry_is_unreachable() 
     );
     imported.fakes.wait_for("start c 0 /entry cmd").await;
     assert!(imported.fakes.log().contains("pull debian"));
+
     let pulled = fixture(spec);
     pulled
         .fakes
@@ -693,6 +699,7 @@ async fn after_a_panic_a_pod_runs_until_it_ends_and_can_be_deleted() {
     };
     let fixture = fixture(with_cpu("1"));
     fixture.fakes.wait_for("status Running running").await;
+
     // The fake runtime panics over this size.
     fixture
         .inbox
@@ -704,6 +711,7 @@ async fn after_a_panic_a_pod_runs_until_it_ends_and_can_be_deleted() {
     fixture.exit(1).await;
     fixture.fakes.wait_for("status Failed").await;
     assert!(fixture.fakes.index_of("remove sandbox") < fixture.fakes.index_of("status Failed"));
+
     fixture.delete().await;
     fixture.fakes.wait_for("worker ended").await;
     assert!(fixture.fakes.log().contains("delete u1") && !fixture.files.pod_dir("u1").exists());

@@ -208,6 +208,7 @@ fn a_successful_command_completes_the_pod() {
         c {"waiting":{"reason":"ContainerCreating"}} restarts=0 ready=false
     "#]]
     .assert_eq(&replay.status(0));
+
     replay.prepared(1).started(2, 0, 0).script(expect![[r#"
         1: Start { container: 0, attempt: 0 }
         2: "Created: Created container: c"
@@ -218,6 +219,7 @@ fn a_successful_command_completes_the_pod() {
         c {"running":{"startedAt":"1970-01-01T00:00:02Z"}} restarts=0 ready=true
     "#]]
     .assert_eq(&replay.status(2));
+
     replay
         .exited(3, 0, 0, 0)
         .see(3, Input::SandboxRemoved)
@@ -231,6 +233,7 @@ fn a_successful_command_completes_the_pod() {
         c {"terminated":{"containerID":"kontiki://id1","exitCode":0,"finishedAt":"1970-01-01T00:00:03Z","reason":"Completed","startedAt":"1970-01-01T00:00:02Z"}} restarts=0 ready=false
     "#]]
     .assert_eq(&replay.status(3));
+
     replay
         .deleted_by_user(9, 30)
         .see(9, Input::TornDown)
@@ -269,6 +272,7 @@ fn a_failing_command_is_restarted_with_backoff() {
         c {"waiting":{"message":"back-off 10s restarting failed container=c pod=p_ns(u1)","reason":"CrashLoopBackOff"}} restarts=1 ready=false last=Some("Error")/1
     "#]]
     .assert_eq(&replay.status(14));
+
     replay
         .image(14, 0)
         .started(15, 0, 2)
@@ -315,6 +319,7 @@ fn a_command_that_does_not_exist_is_a_start_error() {
         1: "Failed: Error: exec: "x": executable file not found in $PATH"
         1: RemoveSandbox
     "#]]);
+
     expect![[r#"
         Failed PodReadyToStartContainers=False Initialized=True Ready=False(PodFailed) ContainersReady=False(PodFailed) PodScheduled=True
         c {"terminated":{"containerID":"kontiki://id9","exitCode":128,"finishedAt":"1970-01-01T00:00:01Z","message":"exec: \"x\": executable file not found in $PATH","reason":"StartError","startedAt":"1970-01-01T00:00:00Z"}} restarts=0 ready=false
@@ -335,6 +340,7 @@ fn an_image_that_cannot_be_pulled_backs_off() {
         },
     );
     assert!(replay.status(0).contains("ErrImagePull"));
+
     replay.run(2).run(10).script(expect![[r#"
         0: "Failed: Error: ErrImagePull"
         0: … until 2
@@ -362,6 +368,7 @@ fn init_containers_run_in_sequence_and_sidecars_stop_last() {
         "{}",
         replay.status(1)
     );
+
     replay.script.clear();
     replay
         .exited(2, 0, 0, 0)
@@ -387,6 +394,7 @@ fn init_containers_run_in_sequence_and_sidecars_stop_last() {
         "{}",
         replay.status(5)
     );
+
     replay.exited(6, 1, 0, 143).script(expect![[r#"
         6: RemoveSandbox
     "#]]);
@@ -455,6 +463,7 @@ fn the_deadline_fails_the_pod_and_stops_it() {
         60: Stop { container: 0, grace_s: 5 }
     "#]]);
     let status = status::of(&replay.machine, None, &[], at(60));
+
     assert_eq!(
         (status.phase.as_deref(), status.reason.as_deref()),
         (Some("Failed"), Some("DeadlineExceeded"))
@@ -497,6 +506,7 @@ fn an_evicted_pod_fails_and_frees_what_it_used() {
         "{}",
         replay.status(6)
     );
+
     // Deleting the pod has to wait for the step in progress.
     replay
         .deleted_by_user(7, 30)
@@ -598,6 +608,7 @@ fn a_restarted_agent_adopts_running_containers_and_terminates_unknown_ones() {
         script: String::new(),
         starts: 9,
     };
+
     expect![[r#"
         Running PodReadyToStartContainers=True Initialized=True Ready=False(ContainersNotReady) ContainersReady=False(ContainersNotReady) PodScheduled=True
         a {"running":{"startedAt":"1970-01-01T00:00:01Z"}} restarts=0 ready=true
@@ -622,6 +633,7 @@ fn unsatisfied_readiness_gates_are_reported() {
         .iter()
         .find(|condition| condition.type_ == "Ready")
         .unwrap();
+
     assert_eq!(
         (ready.status.as_str(), ready.reason.as_deref()),
         ("False", Some("ReadinessGatesNotReady"))
@@ -662,6 +674,7 @@ fn a_container_waits_for_its_post_start_hook_and_later_ones_too() {
         c {"waiting":{"reason":"ContainerCreating"}} restarts=0 ready=false
         d {"waiting":{"reason":"ContainerCreating"}} restarts=0 ready=false
     "#]].assert_eq(&replay.status(2));
+
     replay
         .see(
             5,

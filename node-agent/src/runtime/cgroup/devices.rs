@@ -263,6 +263,7 @@ mod tests {
         };
         let rules = DeviceRules::detect(&mounts);
         assert_eq!(rules.warning(), None);
+
         let name = format!("kontiki-devices-{}", std::process::id());
         std::fs::create_dir(unified.join(&name)).unwrap();
         rules.apply(Path::new(&name), &[]).unwrap();

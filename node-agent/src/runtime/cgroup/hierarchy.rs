@@ -135,6 +135,7 @@ mod tests {
              40 31 0:37 / /sys/fs/cgroup/systemd rw,relatime - cgroup cgroup rw,name=systemd\n\
              41 31 0:38 / /sys/fs/cgroup/unified rw,relatime - cgroup2 cgroup2 rw,nsdelegate\n",
         );
+
         assert_eq!(mounts.unified, Some("/sys/fs/cgroup/unified".into()));
         assert_eq!(
             mounts.controllers["cpuacct"],

@@ -121,6 +121,7 @@ mod tests {
             rss: "anon",
         };
         let usage = Usage::new(5, 100, "anon 40\nfile 60\ninactive_file 30\n", &keys);
+
         assert_eq!(
             usage,
             Usage {
@@ -152,6 +153,7 @@ mod tests {
             rss_bytes: 10 << 10,
             ..Usage::default()
         };
+
         assert_eq!(usage, expected);
     }
 }

@@ -357,6 +357,7 @@ mod tests {
             .create(Path::new(POD), &CgroupLimits::default())
             .unwrap();
         assert_eq!(control(POD), None);
+
         // Controllers that systemd has enabled are not written again.
         fs::write(root.path().join("cgroup.subtree_control"), "memory pids\n").unwrap();
         fs::write(

@@ -319,6 +319,7 @@ mod tests {
             text.to_str().unwrap(),
             "lowerdir=7:6,upperdir=8,workdir=9,volatile"
         );
+
         // The highest descriptors under the usual limit of open files.
         options((0..LAYERS_MAX).map(|_| 1023), Some((1023, 1023))).unwrap();
         assert!(

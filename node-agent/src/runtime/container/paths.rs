@@ -214,6 +214,7 @@ mod tests {
             make_directory_like(root_fd.as_fd(), &target).unwrap_err(),
             Errno::NOENT
         );
+
         make_directory(root_fd.as_fd(), &target).unwrap();
         assert!(
             root.path()
@@ -242,6 +243,7 @@ mod tests {
         let root_fd = open_directory(&root).unwrap();
         let file =
             |path| make_file(root_fd.as_fd(), &Target::parse(Path::new(path)).unwrap()).map(drop);
+
         assert_eq!(
             ["/etc/resolv.conf", "/chain/file", "/loop"].map(file),
             [Ok(()), Ok(()), Err(Errno::LOOP)]
@@ -281,6 +283,7 @@ mod tests {
         )
         .unwrap();
         let mode = |path: &str| std::fs::metadata(root.path().join(path)).unwrap().mode() & 0o7777;
+
         assert_eq!(
             (mode("old"), mode("old/a"), mode("old/a/b")),
             (0o700, 0o2777, 0o2777)

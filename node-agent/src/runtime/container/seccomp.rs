@@ -313,6 +313,7 @@ mod tests {
         check(set, "clone3", 0, ENOSYS);
         check(set, "mmap2", 0, ALLOW);
         check(set, "umount2", 0, EPERM);
+
         assert_eq!(
             run(&default_program(set), 5000, ABIS[1].audit_arch, 0),
             ENOSYS

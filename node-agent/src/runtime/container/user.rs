@@ -232,6 +232,7 @@ mod tests {
         for layer in &layers {
             std::fs::create_dir_all(layer.join("etc")).unwrap();
         }
+
         // A symlink in one layer to a file of the other, and a file with a whiteout in the upper
         // layer.
         std::fs::write(layers[0].join("etc/real"), PASSWD).unwrap();

@@ -427,6 +427,7 @@ mod tests {
         assert_eq!(bytes.len(), 16 + 4 + 12);
         assert_eq!(bytes[16..20], [16, 0, 18, 0]);
         assert_eq!(bytes[20..29], *b"\x09\x00\x01\x00veth\0");
+
         let (kind, value) = attributes(&bytes[16..]).next().unwrap();
         assert_eq!(
             (kind, attributes(value).collect::<Vec<_>>()),
@@ -446,6 +447,7 @@ mod tests {
         bytes[8..12].copy_from_slice(&7u32.to_ne_bytes());
         assert!(acknowledgement(&bytes, 6).is_none());
         assert!(acknowledgement(&bytes, 7).unwrap().is_ok());
+
         bytes[16..20].copy_from_slice(&(-libc::EEXIST).to_ne_bytes());
         assert_eq!(
             acknowledgement(&bytes, 7)

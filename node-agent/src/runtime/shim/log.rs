@@ -267,6 +267,7 @@ mod tests {
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
         names.sort();
+
         assert_eq!(
             names,
             [

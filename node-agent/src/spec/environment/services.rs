@@ -211,6 +211,7 @@ mod tests {
             _2ND_DB_MAIN_PORT_80_TCP_ADDR=10.96.0.7
         "#]]
         .assert_eq(&seen);
+
         let kubernetes_host = variables(&services, "shop", true)
             .into_iter()
             .find(|(key, _)| key == "KUBERNETES_SERVICE_HOST");

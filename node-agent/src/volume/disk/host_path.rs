@@ -95,6 +95,7 @@ mod tests {
                 path.display()
             )
         );
+
         prepare(&path, "DirectoryOrCreate").unwrap();
         prepare(&path, "DirectoryOrCreate").unwrap();
         prepare(&path, "Directory").unwrap();
@@ -106,6 +107,7 @@ mod tests {
             prepare(&path, "FileOrCreate"),
             Err(HostPathError::Type { .. })
         ));
+
         prepare(&path.join("f"), "FileOrCreate").unwrap();
         prepare(&path.join("f"), "FileOrCreate").unwrap();
         prepare(&path.join("f"), "File").unwrap();
@@ -113,6 +115,7 @@ mod tests {
             prepare(&path.join("f"), "DirectoryOrCreate"),
             Err(HostPathError::Type { .. })
         ));
+
         prepare(Path::new("/dev/null"), "CharDevice").unwrap();
         prepare(&path.join("none"), "").unwrap();
     }
@@ -149,6 +152,7 @@ mod tests {
                 path.display()
             );
         }
+
         assert!(!dir.path().join("elsewhere").exists());
     }
 }

@@ -147,6 +147,7 @@ mod tests {
         };
         assert_eq!(read_only.helper_options(), "rw,hard,retry=0,ro");
         assert_eq!(share("nas", &["retry=1"]).helper_options(), "retry=1");
+
         let direct =
             |options: &[&str]| share("nas", options).kernel_options(&[Ipv6Addr::LOCALHOST.into()]);
         assert_eq!(

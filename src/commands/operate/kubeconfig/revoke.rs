@@ -224,6 +224,7 @@ mod tests {
                 String::from_iter(chosen.into_iter().map(|certificate| certificate.id))
             })
         };
+
         assert_eq!(
             [ids(&["b"], None), ids(&[], Some("ann"))],
             [Some("b".to_owned()), Some("ac".to_owned())]

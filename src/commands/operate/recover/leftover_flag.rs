@@ -111,6 +111,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         assert!(!is_forced(dir, "true"), "without data");
+
         let peers = [(
             MemberId(1),
             Peer {

@@ -138,6 +138,7 @@ mod tests {
         fs::write(open.join(MARKER), "").unwrap();
         std::os::unix::fs::symlink(&open, &link).unwrap();
         let error = claim(&link).unwrap_err().to_string();
+
         assert!(error.contains("is not a development cluster"), "{error}");
     }
 }

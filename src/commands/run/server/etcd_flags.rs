@@ -110,6 +110,7 @@ mod tests {
         assert!(!values.bool("pre-vote") && values.bool("unsafe-no-fsync"));
         assert_eq!(values.signed("quota-backend-bytes"), -1);
         assert!(!values.is_given("data-dir"));
+
         let refusal = command.try_get_matches_from(["server", "--snapshot-count", "x"]);
         assert!(
             refusal

@@ -212,6 +212,7 @@ mod tests {
     #[test]
     fn tls_with_client_certificates_is_the_default() {
         let values = certified(&[]);
+
         assert_eq!(values.text("listen-peer-urls"), "https://10.0.0.1:2380");
         assert_eq!(
             values.text("initial-advertise-peer-urls"),
@@ -242,6 +243,7 @@ mod tests {
             ("peer-cert-file", "/mine"),
             ("peer-key-file", "/my"),
         ]);
+
         assert_eq!(values.text("advertise-client-urls"), "http://10.0.0.1:1");
         assert_eq!(
             values.text("initial-advertise-peer-urls"),

@@ -219,6 +219,7 @@ mod tests {
                      --no-ingress --node-labels=x=1 --node-labels=y=2 --pod-max-pids=-1 --node-name=a";
         assert_eq!([text(&up.server), text(&up.agent)], [server, agent]);
         assert_eq!(up.token.unwrap(), "K1");
+
         for (part, flags) in [(SERVER, up.server), (AGENT, up.agent)] {
             crate::Arguments::try_parse_from([vec!["kontiki".into(), part.into()], flags].concat())
                 .map(drop)

@@ -57,6 +57,7 @@ fn a_directory_round_trips() {
         std::fs::read(received.dir.path().join("sub/b")).unwrap(),
         vec![7; 3000]
     );
+
     let SnapshotMetrics {
         received_s,
         received_fsync_s,

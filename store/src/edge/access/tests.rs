@@ -352,6 +352,7 @@ fn rows(path: &str) -> Vec<(Bytes, Row)> {
 async fn every_rpc_refuses_exactly_the_callers_without_permission() {
     let secured = Secured::start().await;
     let mut rpcs = every_rpc();
+
     // These two change what the other RPCs depend on.
     rpcs.sort_by_key(|rpc| {
         (
@@ -416,6 +417,7 @@ async fn an_rpc_missing_from_the_table_is_refused() {
         (status.code(), status.message()),
         (Code::PermissionDenied, "etcdserver: permission denied")
     );
+
     secured
         .member
         .propose_as(&Caller::Internal, Command::Auth(AuthCommand::Disable))
@@ -449,6 +451,7 @@ async fn only_callers_in_the_same_process_need_no_token() {
     let (config, rpc) = (EdgeConfig::default(), rpc("/etcdserverpb.KV/Put"));
     let embedded = edge::embedded(secured.member.clone(), config.clone());
     assert!(call(embedded, &rpc, None, put.clone()).await.is_ok());
+
     let plain = edge::grpc(secured.member.clone(), config);
     let status = call(plain, &rpc, None, put).await.unwrap_err();
     assert_eq!(status.message(), "etcdserver: user name is empty");
@@ -474,11 +477,13 @@ async fn a_client_certificate_identifies_the_user_except_through_the_gateway() {
         ..Default::default()
     };
     assert!(KvClient::new(with("alice")).range(get("k")).await.is_ok());
+
     let denied = KvClient::new(with("bob"))
         .range(get("k"))
         .await
         .unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied);
+
     let mut from_gateway = Request::new(get("k"));
     from_gateway
         .metadata_mut()
@@ -488,6 +493,7 @@ async fn a_client_certificate_identifies_the_user_except_through_the_gateway() {
         .await
         .unwrap_err();
     assert_eq!(nobody.message(), "etcdserver: user name is empty");
+
     // A token takes precedence, in either of two headers.
     let mut with_token = Request::new(get("k"));
     let bearer = format!("Bearer {}", secured.tokens["bob"]);
@@ -531,6 +537,7 @@ async fn authentication_fails_with_a_wrong_password_or_user() {
             .is_some_and(|header| header.member_id == 1 && header.revision == 2),
         "the header is filled"
     );
+
     // Changing a password revokes the user's tokens.
     let name = "alice".to_owned();
     let change = pb::AuthUserChangePasswordRequest {
@@ -558,6 +565,7 @@ async fn authentication_fails_with_a_wrong_password_or_user() {
         (status.code(), status.message()),
         (Code::Unauthenticated, "etcdserver: invalid auth token")
     );
+
     let new = pb::AuthenticateRequest {
         name: "alice".to_owned(),
         password: "new".to_owned(),

@@ -149,6 +149,7 @@ fn unknown_fields_are_ignored_and_the_rest_keeps_its_order() {
         r#""success":[{"request_put":{"key":"Zm9v","value":"YmFy"}}]}"#
     );
     check("etcdserverpb.TxnRequest", txn, printed);
+
     // Members of a oneof are printed even if zero.
     check(
         "etcdserverpb.Compare",
@@ -243,6 +244,7 @@ fn keys_leases_and_members_are_served() {
             "{{\"header\":{{\"cluster_id\":\"12\",\"member_id\":\"{id}\",\"revision\":\"3\",\"raft_term\":\""
         );
         assert!(put.starts_with(&header), "{put}");
+
         let kv = r#""create_revision":"2","mod_revision":"3","version":"2","value":"YmF6"}"#;
         check(
             "/v3/kv/range",
@@ -260,6 +262,7 @@ fn keys_leases_and_members_are_served() {
         let (_, text) = post(&router, "/v3/kv/txn", txn).await;
         let deleted = r#""succeeded":true,"responses":[{"response_delete_range":{"header":{"revision":"4"},"deleted":"1"}}]}"#;
         assert!(text.ends_with(deleted), "{text}");
+
         check("/v3/kv/deleterange", r#"{"key":"Zm9v"}"#, "{}").await;
         check("/v3/kv/compaction", r#"{"revision":3}"#, "{}").await;
         check(
@@ -288,21 +291,25 @@ fn keys_leases_and_members_are_served() {
                 && members.contains(r#""peerURLs":["http://"#),
             "{members}"
         );
+
         let (_, status) = post(&router, "/v3/maintenance/status", "").await;
         assert!(
             status.contains(r#","version":"3.7.4","dbSize":""#),
             "{status}"
         );
+
         let answered = |text: &str| (StatusCode::OK, text.to_owned());
         assert_eq!(
             post(&router, "/v3/maintenance/defragment", "{}").await,
             answered("{}")
         );
+
         let move_leader = format!(r#"{{"targetID":"{id}"}}"#);
         assert_eq!(
             post(&router, "/v3/maintenance/transfer-leadership", &move_leader).await,
             answered("{}")
         );
+
         let (_, snapshot) = post(&router, "/v3/maintenance/snapshot", "").await;
         let last = snapshot.lines().last().unwrap();
         assert!(
@@ -361,9 +368,11 @@ fn failures_have_the_codes_of_grpc_and_http() {
             wrong.0 == StatusCode::BAD_REQUEST && wrong.1.contains(r#""code":3"#),
             "{wrong:?}"
         );
+
         let get = Request::get("/v3/kv/range").body(Body::empty()).unwrap();
         let response = router.clone().oneshot(get).await.unwrap();
         assert_eq!(response.status(), StatusCode::NOT_IMPLEMENTED);
+
         let large = format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "YWFh".repeat(700_000));
         let (status, text) = post(&router, "/v3/kv/put", &large).await;
         assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
@@ -371,6 +380,7 @@ fn failures_have_the_codes_of_grpc_and_http() {
             text.contains("\"code\":8,\"message\":\"grpc: received message larger than max (2100"),
             "{text}"
         );
+
         let large = format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "YWFh".repeat(600_000));
         check(
             "/v3/kv/put",
@@ -380,9 +390,11 @@ fn failures_have_the_codes_of_grpc_and_http() {
             "etcdserver: request is too large",
         )
         .await;
+
         // The HTTP status reflects an error of a stream that fails immediately.
         let (status, text) = post(&router, "/v3/lease/keepalive", "[]").await;
         assert_eq!(status, StatusCode::BAD_REQUEST);
+
         let expected = "{\"error\":{\"code\":3,\"message\":\"invalid character '[' looking for beginning of value\"}}\n";
         assert_eq!(text, expected);
         alone.member.shutdown().await;
@@ -441,6 +453,7 @@ fn a_watch_sends_a_line_per_response_and_ends_with_its_client() {
         let request = Request::post("/v3/watch").body(Body::from(body)).unwrap();
         let response = within(router.clone().oneshot(request)).await.unwrap();
         assert_eq!(response.status(), StatusCode::OK);
+
         let mut body = response.into_body();
         let mut line = async || {
             let frame = within(body.frame()).await.unwrap().unwrap();
@@ -460,15 +473,18 @@ fn a_watch_sends_a_line_per_response_and_ends_with_its_client() {
                 .await
                 .ends_with("\"watch_id\":\"5\",\"created\":true}}\n")
         );
+
         post(&router, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
         let event = r#","events":[{"kv":{"key":"Zm9v","create_revision":"2","mod_revision":"2","version":"1","value":"YmFy"}}]}}"#;
         let put = line().await;
         assert!(put.ends_with(&format!("{event}\n")), "{put}");
+
         post(&router, "/v3/kv/deleterange", r#"{"key":"Zm9v"}"#).await;
         let deleted = line().await;
         let event = r#","events":[{"type":"DELETE","kv":{"key":"Zm9v","mod_revision":"3"}}]}}"#;
         assert!(deleted.ends_with(&format!("{event}\n")), "{deleted}");
         assert!(!alone.member.reader().nobody_watches());
+
         drop(body);
         assert!(alone.member.reader().nobody_watches());
         let metrics = alone.member.metrics();
@@ -508,12 +524,14 @@ fn a_call_waits_while_the_stream_limit_is_reached() {
         let waiting = post(&router, "/v3/kv/range", r#"{"key":"Zm9v"}"#);
         tokio::pin!(waiting);
         assert!(futures::poll!(&mut waiting).is_pending());
+
         // Requests that need no stream are still answered, and the call keeps waiting.
         assert_eq!(
             post(&router, "/v3/nothing", "").await.0,
             StatusCode::NOT_FOUND
         );
         assert!(futures::poll!(&mut waiting).is_pending());
+
         drop(streams);
         assert_eq!(waiting.await.0, StatusCode::OK);
         alone.member.shutdown().await;
@@ -532,6 +550,7 @@ fn a_malformed_request_ends_its_stream_with_an_error() {
         )
         .await;
         assert_eq!(status, StatusCode::OK);
+
         let last = text.lines().last().unwrap();
         assert!(
             last.starts_with(r#"{"error":{"code":3,"message":"invalid character 'n'"#),

@@ -111,11 +111,13 @@ fn a_token_is_valid_on_every_member_immediately() {
             within(members[0].identify("lettersletters.1")).await,
             Err(AuthError::InvalidToken.into())
         );
+
         let far = format!("letters.{}", u64::MAX);
         assert_eq!(
             within(members[0].identify(&far)).await,
             Err(AuthError::InvalidToken.into())
         );
+
         for member in &members {
             member.shutdown().await;
         }
@@ -127,6 +129,7 @@ fn a_permission_revoked_before_apply_is_denied_on_every_member() {
     run(async {
         let cluster = start_with_auth().await;
         let members: Vec<&Member> = cluster.members.values().collect();
+
         // The role is revoked between authentication and proposal, as could happen on the way to
         // the leader.
         let token = within(members[1].authenticate("alice", PASSWORD))
@@ -166,6 +169,7 @@ fn a_permission_revoked_before_apply_is_denied_on_every_member() {
             digests.windows(2).all(|pair| pair[0] == pair[1]),
             "{digests:?}"
         );
+
         for member in &members {
             member.shutdown().await;
         }
@@ -197,6 +201,7 @@ fn jwts_need_no_log_entry_and_expire_with_the_auth_revision() {
             (token.split('.').count(), member.status().applied),
             (3, applied)
         );
+
         let caller = within(member.identify(&token)).await.unwrap();
         within(member.propose_as(&caller, put("a", "v")))
             .await
@@ -236,6 +241,7 @@ fn a_member_without_its_jwt_key_does_not_start() {
         let Err(StartError::Config(reason)) = Member::start(config).await else {
             panic!("it started")
         };
+
         assert!(
             reason.starts_with("--auth-token: /nowhere/key: "),
             "{reason}"

@@ -171,6 +171,7 @@ fn forwarded_writes_in_flight_are_applied_exactly_once() {
             })
         })
         .collect();
+
     // Kill the leader after some of the writes.
     let mut progress = process.member.parts.replica.progress.clone();
     process.runtime().block_on(async {
@@ -191,6 +192,7 @@ fn forwarded_writes_in_flight_are_applied_exactly_once() {
         1 + 1 + CLIENTS * 20,
         "each write is applied once"
     );
+
     for (_, process) in processes {
         process.kill();
     }
@@ -223,6 +225,7 @@ fn a_member_far_behind_catches_up_with_a_snapshot() {
                 .is_some_and(|purged| purged.index >= 90)
         })
         .await;
+
         // The stopped member's log ends before entry 90.
         for round in 0..2 {
             cluster.start_member(away).await;

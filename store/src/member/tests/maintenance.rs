@@ -172,6 +172,7 @@ fn one_full_member_blocks_puts_on_all() {
             cluster.start_member(MemberId(id)).await;
         }
         let other = cluster.members[&MemberId(1)].clone();
+
         // The member with the quota applies these puts, but does not propose them.
         for number in 0..13 {
             within(other.propose(big(&format!("k{number}"))))
@@ -183,6 +184,7 @@ fn one_full_member_blocks_puts_on_all() {
             within(other.propose(put("small", "v"))).await,
             Err(StoreError::NoSpace)
         );
+
         for member in cluster.members.values() {
             within(member.read_barrier()).await.unwrap();
             assert_eq!(
@@ -214,6 +216,7 @@ fn a_corrupt_alarm_blocks_writes_until_it_is_disarmed() {
             answered(member, alarm(AlarmAction::Activate, 7, AlarmType::None)).await,
             []
         );
+
         for other in cluster.members.values() {
             assert_eq!(
                 within(other.propose(put("k", "w"))).await,
@@ -244,6 +247,7 @@ fn a_corrupt_alarm_blocks_writes_until_it_is_disarmed() {
             .len(),
             1
         );
+
         within(member.propose(put("k", "w"))).await.unwrap();
         stop_all(&cluster).await;
     });
@@ -285,6 +289,7 @@ fn the_cluster_agrees_on_its_version_and_on_a_downgrade() {
             cluster.start_member(MemberId(id)).await;
         }
         let member = cluster.members[&MemberId(1)].clone();
+
         // The first request waits until the cluster version is decided.
         let too_far = within(member.validate_downgrade("3.5")).await;
         assert!(
@@ -306,11 +311,13 @@ fn the_cluster_agrees_on_its_version_and_on_a_downgrade() {
                 .to_string(),
             "3.7.0"
         );
+
         let refusal = within(member.enable_downgrade("3.6")).await.unwrap_err();
         assert!(matches!(
             refusal,
             DowngradeRefusal::Rule(DowngradeError::InProgress)
         ));
+
         let other = cluster.members[&MemberId(3)].clone();
         until(async || other.cluster_version().as_deref() == Some("3.6.0")).await;
         let info = other.agreed().downgrade_info();
@@ -318,12 +325,14 @@ fn the_cluster_agrees_on_its_version_and_on_a_downgrade() {
             (info.enabled, info.target_version.as_str()),
             (true, "3.6.0")
         );
+
         within(other.cancel_downgrade()).await.unwrap();
         let refusal = within(other.cancel_downgrade()).await.unwrap_err();
         assert!(matches!(
             refusal,
             DowngradeRefusal::Rule(DowngradeError::NoneInFlight)
         ));
+
         until(async || member.cluster_version().as_deref() == Some("3.7.0")).await;
         drop((member, other));
         stop_all(&cluster).await;
@@ -448,6 +457,7 @@ fn a_corrupt_leader_transfers_leadership_and_is_rebuilt() {
         cluster.start_member(corrupt).await;
         let member = cluster.members[&corrupt].clone();
         within(member.read_barrier()).await.unwrap();
+
         // Retry, because another member may win an election in between.
         until(async || {
             let leader = cluster.leader().await;
@@ -460,6 +470,7 @@ fn a_corrupt_leader_transfers_leadership_and_is_rebuilt() {
         })
         .await;
         assert_ne!(member.status().leader, Some(corrupt));
+
         within(member.propose(put("last", "v"))).await.unwrap();
         let healthy = &cluster.members[&MemberId(1)];
         await_equal_hashes(&member, healthy).await;
@@ -528,6 +539,7 @@ fn two_differing_members_reject_writes_until_an_operator_decides() {
             within(member.propose(put("k", "w"))).await,
             Err(StoreError::Corrupt)
         );
+
         // The operator quarantines the corrupt one.
         assert_eq!(
             answered(
@@ -538,6 +550,7 @@ fn two_differing_members_reject_writes_until_an_operator_decides() {
             .len(),
             1
         );
+
         within(member.propose(Command::Quarantine(Quarantine {
             member: 2,
             raised: true,
@@ -604,6 +617,7 @@ fn a_member_with_damaged_files_is_rebuilt_at_startup() {
         within(member.read_barrier()).await.unwrap();
         assert_eq!(get(&member, "k7").as_deref(), Some("right"));
         assert_eq!(get(&member, "meanwhile").as_deref(), Some("v"));
+
         drop(member);
         // So is one that was marked as damaged before it stopped.
         cluster.stop_member(victim).await;
@@ -613,6 +627,7 @@ fn a_member_with_damaged_files_is_rebuilt_at_startup() {
         cluster.start_member(victim).await;
         assert_eq!(engine::current_generation(&dir).unwrap(), Some(before + 1));
         assert_eq!(engine::damage(&dir), None);
+
         let member = cluster.members[&victim].clone();
         await_equal_hashes(&member, &cluster.members[&MemberId(1)]).await;
         drop(member);

@@ -211,6 +211,7 @@ fn a_cluster_grows_to_three_members_and_shrinks_back_under_load() {
             cluster.stop_member(id).await;
         }
         assert_eq!(voters(cluster.any()), [first]);
+
         load.verify(cluster.members.values()).await;
         assert_eq!(cluster.any().members().len(), 1);
         assert_eq!(
@@ -241,6 +242,7 @@ fn a_removed_leader_transfers_leadership_and_stops() {
             cluster.any().remove_member(leader).await,
             Err(StoreError::MemberNotFound)
         );
+
         load.verify(cluster.members.values()).await;
         // Started again, the member learns of its removal from its data or, without data, from the
         // other members.
@@ -320,6 +322,7 @@ fn a_failed_member_can_be_replaced() {
         within(cluster.any().remove_member(dead)).await.unwrap();
         let url = new_url();
         let id = cluster.add(&url, false).await;
+
         // Truncate the logs, so that the new member needs a snapshot.
         for member in cluster.members.values() {
             let raft = &member.parts.replica.raft;
@@ -332,12 +335,14 @@ fn a_failed_member_can_be_replaced() {
             .await;
         }
         assert_eq!(cluster.join(&url).await, id);
+
         cluster.await_voter(id).await;
         within(cluster.members[&id].propose(put("through it", "v")))
             .await
             .unwrap();
         load.verify(cluster.members.values()).await;
         assert_eq!(get(&cluster.members[&id], "before").as_deref(), Some("v"));
+
         // Started with the flags of its first start, the member takes its ids from its data.
         let again = cluster.joining(&url);
         cluster.stop_member(id).await;
@@ -351,8 +356,10 @@ fn a_failed_member_can_be_replaced() {
             (member.status().id, member.status().cluster_id),
             (id, ClusterId(0xc))
         );
+
         within(member.read_barrier()).await.unwrap();
         member.shutdown().await;
+
         // Without its data, it could vote twice.
         std::fs::remove_dir_all(&again.data_dir).unwrap();
         let Err(StartError::Config(reason)) = Member::start(again).await else {
@@ -392,9 +399,11 @@ fn a_learner_becomes_a_voter_once_it_is_promoted() {
             Err(StoreError::MemberNotFound)
         );
         assert_eq!(cluster.join(&url).await, id);
+
         let learner = cluster.members[&id].clone();
         wait_until("the learner has the data", || get(&learner, "k").is_some()).await;
         assert!(learner.status().is_learner);
+
         eventually("the learner is in sync", || async {
             leader.promote_member(id).await.is_ok()
         })
@@ -418,6 +427,7 @@ fn a_member_can_move_to_another_address() {
             .update_member(mover, &before[2].peer_ur_ls)
             .await;
         assert_eq!(taken, Err(StoreError::PeerUrlExists));
+
         within(cluster.members[&others].update_member(mover, std::slice::from_ref(&url)))
             .await
             .unwrap();
@@ -437,6 +447,7 @@ fn a_member_can_move_to_another_address() {
         within(member.read_barrier()).await.unwrap();
         assert_eq!(get(member, "k").as_deref(), Some("v"));
         assert_eq!(member.status().id, mover);
+
         // Without the third member, a write needs the moved one at its new address.
         cluster.stop_member(MemberId(3)).await;
         within(cluster.members[&others].propose(put("k", "w")))
@@ -546,6 +557,7 @@ fn strict_checks_reject_changes_that_endanger_the_quorum() {
             leading.remove_member(left).await,
             Err(StoreError::UnhealthyCluster)
         );
+
         within(cluster.members[&leader].remove_member(down))
             .await
             .unwrap();
@@ -564,6 +576,7 @@ fn the_next_leader_completes_a_membership_change() {
         let load = Load::on(&cluster.members[&other]);
         cluster.stop_member(leader).await;
         assert_eq!(cluster.join(&url).await, id);
+
         cluster.await_voter(id).await;
         cluster.start_member(leader).await;
         within(cluster.members[&leader].read_barrier())
@@ -600,6 +613,7 @@ fn force_new_cluster_turns_one_of_three_members_into_a_cluster() {
         let member = cluster.members[&survivor].clone();
         within(member.propose(put("after", "v"))).await.unwrap();
         assert_eq!(get(&member, "k19").as_deref(), Some("v"));
+
         wait_until("the other members are removed", || {
             member.members().len() == 1
         })
@@ -608,10 +622,12 @@ fn force_new_cluster_turns_one_of_three_members_into_a_cluster() {
             (voters(&member), member.members()[0].id),
             (vec![survivor], survivor.0)
         );
+
         // The cluster can grow again, but the old members cannot rejoin.
         let url = new_url();
         let id = cluster.add(&url, false).await;
         assert_eq!(cluster.join(&url).await, id);
+
         cluster.await_voter(id).await;
         let back = Member::start(cluster.config(MemberId(1))).await.unwrap();
         within(back.removed()).await;
@@ -644,6 +660,7 @@ fn a_joiner_saves_the_members_before_it_creates_its_log() {
             .unwrap()
             .to_string();
         assert!(refusal.contains("Not a directory"), "{refusal}");
+
         let saved = member_file::load(&joining.data_dir.join("member"))
             .unwrap()
             .unwrap();
@@ -671,6 +688,7 @@ fn members_that_joined_or_moved_later_can_rebuild_each_other() {
         let mut cluster = Cluster::lax(1).await;
         let (first, url, moved) = (MemberId(1), new_url(), new_url());
         let id = cluster.add(&url, false).await;
+
         // The joiner's configuration has wrong names and ids for the members.
         let elsewhere = Tuning {
             log_dir: Some(cluster.dir.path().join("a-log")),
@@ -727,6 +745,7 @@ fn members_that_joined_or_moved_later_can_rebuild_each_other() {
                 (which, Some("v"))
             );
         }
+
         // Without the saved list, the configured peers are used.
         cluster.stop_member(id).await;
         std::fs::remove_file(joining.data_dir.join("member/members")).unwrap();
@@ -757,6 +776,7 @@ fn a_joiner_may_use_host_names_instead_of_addresses() {
         }
         let member = within(Member::start(joining)).await.unwrap();
         assert_eq!(member.status().id, id);
+
         cluster.members.insert(id, member);
         cluster.await_voter(id).await;
         cluster.stop_all().await;

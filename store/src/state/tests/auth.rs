@@ -129,6 +129,7 @@ fn permissions_are_checked_again_when_a_command_is_applied() {
     }
     other.commit();
     assert_eq!(one.get("k").unwrap().value, "before");
+
     let digest = |harness: &Harness| harness.reader().hash_kv(crate::ids::Revision(0)).unwrap();
     assert_eq!(digest(&one), digest(&other));
     assert_eq!(*one.reader().auth(), *other.reader().auth());
@@ -155,12 +156,14 @@ fn readers_see_auth_changes_after_the_commit() {
         .apply(&Command::Auth(AuthCommand::Disable))
         .unwrap();
     assert!(harness.reader().auth_enabled());
+
     // Later entries of the same batch see the change at once.
     assert!(
         harness
             .apply_for(&Caller::Anonymous, &Command::Put(put("k", "v")))
             .is_ok()
     );
+
     harness.commit();
     assert!(!harness.reader().auth_enabled());
     assert_eq!(harness.reader().auth().revision(), before.revision() + 1);
@@ -207,6 +210,7 @@ fn deleted_users_and_roles_stay_deleted() {
         harness.run(&Command::Auth(command)).unwrap();
     }
     let auth = harness.reopen().reader().auth();
+
     assert_eq!(
         (auth.user_names(), auth.role_names()),
         (vec!["root".to_owned()], vec!["root".to_owned()])
@@ -227,11 +231,13 @@ fn tokens_are_valid_from_the_commit_until_the_password_changes() {
     harness.state.apply(&assign).unwrap();
     let token = format!("letters.{}", harness.state.applied().index.0 + 1);
     assert_eq!(harness.reader().token_user(&token, TTL), None);
+
     harness.commit();
     assert_eq!(
         harness.reader().token_user(&token, TTL).as_deref(),
         Some("alice")
     );
+
     let name = "alice".to_owned();
     let change = pb::AuthUserChangePasswordRequest {
         name,

@@ -46,6 +46,7 @@ fn revisions_below_the_floor_are_rejected() {
         assert_eq!(at(&harness, 0).unwrap(), "a=3");
         harness.compact_physically();
     }
+
     assert_eq!(stored(&harness), [3, 4]);
     assert_eq!(harness.revision(), 4);
 }
@@ -96,9 +97,11 @@ fn an_interrupted_compaction_resumes_after_a_restart() {
     harness.compact(6001).unwrap();
     assert!(harness.state.compact_step(), "one slice of several");
     assert!(stored(&harness).len() > 3000);
+
     let harness = harness.reopen();
     harness.compact_physically();
     assert_eq!(stored(&harness).len(), 3000);
+
     let response = harness.reader().range(&range("0", "9")).unwrap();
     assert_eq!((response.count, response.kvs.len()), (3000, 3000));
 }
@@ -111,6 +114,7 @@ fn sizes_shrink_with_compaction_and_survive_a_restart() {
     }
     let before = harness.reader().size().total - EMPTY_STORE_BYTES;
     assert!((10_000..11_000).contains(&before), "{before}");
+
     harness.compact(11).unwrap();
     harness.compact_physically();
     let after = harness.reader().size();
@@ -138,6 +142,7 @@ fn the_hash_does_not_depend_on_physical_compaction() {
     let expected = digest(&a, 0);
     assert_eq!((expected.compact_revision, expected.hash_revision), (4, 6));
     assert_ne!(digest(&a, 5).hash, expected.hash);
+
     b.compact_physically();
     assert_eq!(digest(&b, 0), expected);
     assert_eq!(digest(&b.reopen(), 0), expected);
@@ -146,6 +151,7 @@ fn the_hash_does_not_depend_on_physical_compaction() {
         a.reader().hash_kv(Revision(7)),
         Err(StoreError::FutureRevision)
     );
+
     a.put("c", "2");
     assert_ne!(digest(&a, 0).hash, expected.hash);
 }
@@ -165,6 +171,7 @@ async fn physical_compaction_can_be_awaited() {
     tokio::time::timeout(std::time::Duration::from_secs(10), done)
         .await
         .expect("in time");
+
     assert_eq!(stored(&harness), [101]);
 }
 

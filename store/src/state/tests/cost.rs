@@ -70,6 +70,7 @@ fn a_read_is_heavy_by_what_it_visits_and_not_by_what_it_returns() {
         reader.is_heavy_txn(&txn(vec![range_op(page.clone()); 128])),
         "pages add up"
     );
+
     store.delete("k", "l");
     assert!(reader.is_heavy_range(&page), "tombstones are visited too");
 }
@@ -87,6 +88,7 @@ fn a_command_is_heavy_by_the_keys_that_it_touches() {
             .charge(&context, &command, &mut { Budget::BATCH })
             .is_err()
     };
+
     assert!(!is_heavy(Command::Put(pb::PutRequest {
         lease: 7,
         ..put("k", "v")
@@ -117,6 +119,7 @@ fn readers_count_the_published_keys_during_a_large_deletion() {
         count_only: true,
         ..range("k", "l")
     };
+
     assert!(store.reader().is_heavy_range(&count));
     assert_eq!(
         store.reader().range(&count).unwrap().count,

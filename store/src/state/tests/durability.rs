@@ -36,6 +36,7 @@ fn committed_changes_survive_a_restart() {
     harness.compact(3).unwrap();
     let mark = harness.state.applied().clone();
     let harness = harness.reopen();
+
     assert_eq!(everything(&harness), "b=1");
     assert_eq!(
         (harness.revision(), harness.reader().compact_revision().0),
@@ -52,6 +53,7 @@ fn a_crash_reverts_to_the_last_flush_and_its_position() {
     harness.put("b", "1");
     let durable = harness.state.flush().unwrap();
     assert_eq!(durable, *harness.state.applied());
+
     harness.put("a", "2");
     harness.delete("b", "");
     let crashed = harness.crashed();
@@ -87,6 +89,7 @@ fn a_crash_at_any_time_keeps_exactly_the_commands_up_to_the_watermark() {
             }
         }
     }
+
     assert!(marks.is_sorted(), "{marks:?}");
     assert!(
         *marks.last().unwrap() > 0,
@@ -114,11 +117,13 @@ fn replaying_the_log_after_a_crash_restores_the_same_state() {
     }
     let mut crashed = harness.crashed();
     assert_eq!(crashed.state.applied().index, LogIndex(26));
+
     for command in &commands[26..] {
         crashed.run(command).unwrap();
     }
     assert_eq!(everything(&crashed), everything(&harness));
     assert_eq!(crashed.state.applied(), harness.state.applied());
+
     let hash = |harness: &Harness| harness.reader().hash_kv(crate::ids::Revision(0)).unwrap();
     assert_eq!(hash(&crashed), hash(&harness));
 }

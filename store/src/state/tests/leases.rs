@@ -18,6 +18,7 @@ fn revoking_a_lease_deletes_its_keys_in_one_revision() {
         harness.put_leased(key, 5).unwrap();
     }
     assert_eq!(keys(&harness, 5), ["a", "b", "c"]);
+
     let Response::LeaseRevoke(response) = harness.revoke(5).unwrap() else {
         panic!()
     };
@@ -62,10 +63,12 @@ fn a_key_is_attached_to_the_lease_of_its_last_put() {
     harness.put_leased("a", 5).unwrap();
     harness.put_leased("a", 6).unwrap();
     assert_eq!((keys(&harness, 5).len(), keys(&harness, 6).len()), (0, 1));
+
     harness.put("a", "free");
     assert!(keys(&harness, 6).is_empty());
     harness.revoke(6).unwrap();
     assert!(harness.get("a").is_some());
+
     harness.put_leased("b", 5).unwrap();
     harness.delete("b", "");
     assert!(keys(&harness, 5).is_empty());
@@ -87,6 +90,7 @@ fn leases_and_their_keys_survive_a_restart() {
         [(LeaseId(5), 60), (LeaseId(6), 70)]
     );
     assert_eq!(keys(&harness, 5), ["a"]);
+
     harness.revoke(5).unwrap();
     assert!(harness.get("a").is_none() && harness.get("b").is_some());
 }
@@ -97,11 +101,13 @@ fn lease_changes_are_reported_incrementally_after_the_first_table() {
     let reader = harness.reader();
     let (changes, version) = reader.lease_changes(0);
     assert_eq!(changes, LeaseChanges::Table(vec![]));
+
     let woken = reader.lease_version();
     harness.grant(5, 60).unwrap();
     harness.grant(6, 60).unwrap();
     harness.revoke(5).unwrap();
     assert!(woken.has_changed().unwrap());
+
     let (changes, next) = reader.lease_changes(version);
     let granted = |id| LeaseChange::Granted {
         id: LeaseId(id),

@@ -87,6 +87,7 @@ fn members_and_removed_ids_survive_a_restart() {
     assert!(version.has_changed().unwrap());
     assert_eq!(harness.revision(), 1, "membership changes use no revision");
     assert_eq!(table(&harness), "1=a 3=c? 4= -2");
+
     harness.state.flush().unwrap();
     let mut harness = harness.reopen();
     assert_eq!(table(&harness), "1=a 3=c? 4= -2");

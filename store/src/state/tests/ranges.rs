@@ -261,6 +261,7 @@ fn keys_only_can_be_sorted_by_value() {
         ..range("a", "z")
     };
     let response = harness.reader().range(&request).unwrap();
+
     assert_eq!(keys(&response), "eacdb");
     assert!(
         response
@@ -283,6 +284,7 @@ fn keys_only_keeps_leases() {
         };
         harness.reader().range(&request).unwrap().kvs[0].lease
     };
+
     assert_eq!(
         (
             lease(SortTarget::Key),
@@ -357,6 +359,7 @@ fn a_long_range_is_complete_and_in_order() {
     let response = harness.reader().range(&range("0", "1")).unwrap();
     assert_eq!((response.kvs.len(), response.count), (3400, 3400));
     assert!(response.kvs.is_sorted_by(|a, b| a.key < b.key));
+
     let request = pb::RangeRequest {
         revision: first_revision,
         limit: 10,

@@ -24,6 +24,7 @@ fn empty_keys_are_rejected() {
         check::delete_range(&pb::DeleteRangeRequest::default()),
         Err(StoreError::EmptyKey)
     );
+
     rejected(&txn(vec![put_op("", "1")]), StoreError::EmptyKey);
     let compare = vec![pb::Compare::default()];
     rejected(
@@ -154,6 +155,7 @@ fn only_top_level_ranges_make_a_txn_read_only() {
         range_op(range("a", ""))
     ]))])));
     assert!(!check::is_read_only(&txn(vec![put_op("a", "")])));
+
     let serializable = pb::RangeRequest {
         serializable: true,
         ..range("a", "")

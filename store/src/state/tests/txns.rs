@@ -64,6 +64,7 @@ fn the_first_of_several_errors_is_reported() {
             request: Some(pb::request_op::Request::RequestPut(put)),
         }
     };
+
     assert_eq!(
         harness.txn(txn(vec![future(), leased()])),
         Err(StoreError::FutureRevision)
@@ -92,6 +93,7 @@ fn changes_share_one_revision_and_later_ranges_see_them() {
         (response.header.unwrap().revision, harness.revision()),
         (3, 3)
     );
+
     let ranges: Vec<_> = response
         .responses
         .iter()
@@ -136,6 +138,7 @@ fn create_if_absent_succeeds_once() {
         failure: vec![range_op(range("a", ""))],
     };
     assert!(harness.txn(request()).unwrap().succeeded);
+
     let response = harness.txn(request()).unwrap();
     assert!(!response.succeeded);
     let Some(Response::ResponseRange(range)) = &response.responses[0].response else {
@@ -197,6 +200,7 @@ fn values_and_revisions_are_compared_by_order() {
             TargetUnion::ModRevision(revision),
         )
     };
+
     assert!(succeeds(&mut harness, modified(CompareResult::Equal, 2)));
     assert!(succeeds(&mut harness, modified(CompareResult::Less, 3)));
     assert!(!succeeds(&mut harness, modified(CompareResult::Greater, 2)));
@@ -215,6 +219,7 @@ fn a_range_compare_must_hold_for_every_key() {
         &mut harness,
         ranged(CompareResult::Equal, "1", "z")
     ));
+
     harness.put("c", "2");
     assert!(!succeeds(
         &mut harness,
@@ -224,6 +229,7 @@ fn a_range_compare_must_hold_for_every_key() {
         &mut harness,
         ranged(CompareResult::Equal, "1", "c")
     ));
+
     let none = pb::Compare {
         range_end: Bytes::from_static(b"y"),
         ..created("x", 0)
@@ -245,6 +251,7 @@ fn nested_compares_see_the_state_before_the_transaction() {
     let Some(Response::ResponseTxn(inner)) = &response.responses[1].response else {
         panic!()
     };
+
     assert!(inner.succeeded);
     assert_eq!(pairs(&[harness.get("b").unwrap()]), ["b=a was missing"]);
     assert_eq!(
@@ -307,6 +314,7 @@ fn a_read_only_transaction_reads_a_single_revision() {
         .collect();
     assert_eq!(values, ["a=2", "a=1"]);
     assert_eq!(response.header.unwrap().revision, 3);
+
     let future = txn(vec![range_op(pb::RangeRequest {
         revision: 9,
         ..range("a", "")

@@ -72,6 +72,7 @@ fn ignore_value_keeps_the_value_and_ignore_lease_keeps_the_lease() {
     );
     assert_eq!(pairs(&[harness.get("a").unwrap()]), ["a=leased"]);
     assert_eq!(harness.get("a").unwrap().lease, 0);
+
     harness.put_leased("a", 7).unwrap();
     put_response(
         &mut harness,
@@ -130,6 +131,7 @@ fn a_range_is_deleted_in_one_revision_and_returned_in_key_order() {
     else {
         panic!()
     };
+
     assert_eq!(
         (response.deleted, response.header.unwrap().revision),
         (3, 6)
@@ -180,6 +182,7 @@ fn readers_see_a_batch_only_after_its_commit() {
         (pairs(&response.kvs), response.count),
         (vec!["a=1".to_owned(), "b=1".to_owned()], 2)
     );
+
     harness.commit();
     let response = harness.reader().range(&all).unwrap();
     assert_eq!(
@@ -203,6 +206,7 @@ fn keys_and_values_are_arbitrary_bytes() {
         ..pb::RangeRequest::default()
     };
     let response = harness.reader().range(&request).unwrap();
+
     assert_eq!(
         (response.kvs[0].key.clone(), response.kvs[0].value.len()),
         (key, 0)
@@ -230,6 +234,7 @@ fn evicted_values_are_read_from_the_database() {
         .reader()
         .range(&crate::state::testing::range("k", "l"))
         .unwrap();
+
     assert_eq!((response.kvs.len(), response.count), (500, 500));
     assert!(response.kvs.iter().all(|kv| kv.value.len() == 100));
 }

@@ -21,6 +21,7 @@ async fn a_captured_previous_value_survives_compaction() {
     harness.put("a", "2");
     harness.compact(3).unwrap();
     harness.compact_physically();
+
     assert_eq!(until(&mut stream, 3).await, "2:a=1 3:a=2(1)");
 }
 
@@ -46,6 +47,7 @@ async fn a_start_below_the_floor_is_created_and_then_cancelled() {
         (revision(&response), response.cancel_reason.as_str()),
         (0, "")
     );
+
     harness.put("a", "more");
     assert!(rest(&mut stream).is_empty());
 }
@@ -75,6 +77,7 @@ async fn a_slow_watcher_overtaken_by_compaction_is_cancelled() {
     }
     harness.compact(5).unwrap();
     let response = next(&mut stream).await;
+
     assert_eq!(
         (
             response.watch_id,
@@ -114,6 +117,7 @@ async fn watchers_continue_after_a_checkpoint_is_installed() {
     leader.state.checkpoint(&leader.path("copy")).unwrap();
     follower.state.install(&leader.path("copy")).unwrap();
     follower.put("c", "1");
+
     assert_eq!(until(&mut stream, 5).await, "3:b=1 4:a=2 5:c=1");
 }
 
@@ -135,5 +139,6 @@ async fn a_synced_watcher_survives_the_installation_of_a_compacted_checkpoint() 
     leader.put("b", "1");
     leader.state.checkpoint(&leader.path("copy")).unwrap();
     follower.state.install(&leader.path("copy")).unwrap();
+
     assert_eq!(until(&mut stream, 8).await, "8:b=1");
 }

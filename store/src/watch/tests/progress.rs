@@ -14,6 +14,7 @@ async fn requested_progress_follows_the_events_it_covers() {
     let mut stream = harness.reader().watch().stream();
     stream.progress();
     assert!(rest(&mut stream).is_empty(), "no progress without watchers");
+
     created(&mut stream, create("a", "")).await;
     created(&mut stream, create("b", "")).await;
     stream.progress();
@@ -26,6 +27,7 @@ async fn requested_progress_follows_the_events_it_covers() {
         ),
         (-1, 1, 0)
     );
+
     harness.put("a", "1");
     harness.put("b", "1");
     stream.progress();
@@ -54,6 +56,7 @@ async fn a_watcher_that_catches_up_delays_progress() {
         responses.iter().all(|response| response.watch_id == 1),
         "one watcher is still catching up: {responses:?}"
     );
+
     stream.progress();
     assert_eq!(next(&mut stream).await.watch_id, -1);
 }
@@ -83,6 +86,7 @@ async fn idle_watchers_with_progress_notify_get_periodic_progress() {
         ),
         (quiet, 2, 0)
     );
+
     harness.put("a", "1");
     assert_eq!(texts(&next(&mut stream).await), "3:a=1");
     let before = tokio::time::Instant::now();

@@ -64,6 +64,7 @@ fn agents_register_only_their_own_node_without_restricted_labels() {
         created("nodes", "{metadata: {name: b}}"),
         "node \"a\" is not allowed to modify node \"b\""
     );
+
     for (label, is_allowed) in [
         ("kubernetes.io/hostname", true),
         ("topology.kubernetes.io/zone", true),
@@ -133,6 +134,7 @@ fn agents_create_only_mirror_pods_without_references() {
         created("pods", &pod.to_string())
     };
     assert_eq!(created("pods", &mirror.to_string()), "fine");
+
     let owner = |change: Value| {
         let mut owner = mirror["metadata"]["ownerReferences"][0].clone();
         owner
@@ -280,6 +282,7 @@ fn agents_get_only_tokens_that_their_pods_mount() {
     let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "web", "uid": "u1"});
     let vault = json!({"audiences": ["vault"], "boundObjectRef": bound});
     assert_eq!(asked("robot", vault.clone(), Some(POD)), "fine");
+
     let elsewhere = POD.replace("nodeName: a", "nodeName: b");
     let node = json!({"kind": "Node", "apiVersion": "v1", "name": "a", "uid": "u1"});
     let node = json!({"audiences": ["vault"], "boundObjectRef": node});
@@ -344,6 +347,7 @@ fn agents_choose_neither_the_owners_of_their_node_nor_the_claims_of_their_pods()
         "node \"a\" is not allowed to modify ownerReferences"
     );
     assert_eq!(changed("nodes", owned, owned), "fine");
+
     for field in CLAIM_STATUSES {
         let claimed = format!("{{status: {{{field}: [{{name: gpu}}]}}}}");
         assert_eq!(

@@ -206,6 +206,7 @@ fn agents_access_only_their_own_node_lease_and_pods() {
         assert_eq!(answer(&on(verb, place)), expected, "{verb} {place}");
     }
     assert_eq!(answer(&path("get", "/metrics")), "no");
+
     let stranger = user("system:node:a", &[AUTHENTICATED]);
     assert!(
         matches!(

@@ -27,6 +27,7 @@ fn with_volume(mut pod: Value, spec: Value) -> [Value; 3] {
 fn pods_of_a_failed_node_are_first_marked_as_not_ready() {
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     let mut timeline = Timeline::with_failed_node([pod(ready)]);
+
     assert_eq!(
         timeline.eviction(),
         ["Ready=False(NodeNotReady)", "event NodeNotReady"]
@@ -92,6 +93,7 @@ fn a_toleration_for_the_whole_cluster_replaces_only_the_default() {
                 .filter_map(|toleration| toleration.toleration_seconds),
         )
     };
+
     assert_eq!(asked(Value::Null, Some(3)), [3]);
     assert_eq!(asked(tolerating(Some(60)), Some(3)), [60]);
     assert!(asked(Value::Null, Some(300)).is_empty() && asked(Value::Null, None).is_empty());
@@ -118,6 +120,7 @@ fn a_toleration_that_expired_during_an_outage_leaves_the_node_time_to_return() {
         );
     }
     let mut timeline = Timeline::with_failed_node([pod(json!({}))]);
+
     assert!(timeline.until(1000, &[]).eviction().is_empty());
     assert_eq!(
         timeline.deleted_at(),
@@ -149,6 +152,7 @@ fn a_pod_whose_volume_is_on_the_node_is_never_evicted_for_its_failure() {
         "Unknown",
         json!([{"key": "maintenance", "effect": "NoExecute"}]),
     ));
+
     assert_eq!(
         timeline.deleted_at(),
         Some(5),
@@ -165,6 +169,7 @@ fn a_deleted_pod_on_a_failed_node_is_removed_without_its_agent() {
         timeline.clone().until(35, &["alive"]).eviction(),
         ["delete Some(0)"]
     );
+
     timeline.put(node("failed", "True", Value::Null));
     assert_eq!(
         timeline.deleted_at(),
@@ -179,6 +184,7 @@ fn a_pod_of_a_stateful_set_is_removed_only_after_its_node_has_stopped_it() {
         let metadata = json!({"deletionTimestamp": stamp(5), "ownerReferences": owner("StatefulSet"), "annotations": annotations});
         pod(json!({"metadata": metadata, "spec": {"tolerations": tolerating(Some(seconds))}}))
     };
+
     // The lease was renewed at second 1, for 20 seconds.
     let removed_at = |promise: &str, objects: &[Value]| {
         let mut lease = lease("failed", 1);
@@ -207,6 +213,7 @@ fn a_pod_of_a_stateful_set_is_removed_only_after_its_node_has_stopped_it() {
         "an older agent"
     );
     assert_eq!(removed_at("", &[db(0, Value::Null)]), None, "a kubelet");
+
     for (source, expected) in [("hostPath", Some(22)), ("local", None)] {
         let objects = with_volume(db(0, Value::Null), json!({source: {"path": "/v"}}));
         assert_eq!(

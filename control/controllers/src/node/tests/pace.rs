@@ -36,6 +36,7 @@ fn a_node_is_judged_by_the_pace_that_it_has_stated() {
                 .is_empty()
         })
     };
+
     assert_eq!(unknown_at(&[(1, 4)]), Some(6));
     assert_eq!(unknown_at(&[(2, 8)]), Some(10));
     assert_eq!(unknown_at(&[(10, 40)]), Some(42));
@@ -70,6 +71,7 @@ fn a_pod_of_a_stateful_set_is_not_removed_while_an_earlier_renewal_lets_it_run()
     };
     assert_eq!(removed_at(&[(1, 4)]), Some(67));
     assert_eq!(removed_at(&[(10, 40), (1, 4)]), Some(103));
+
     let elected = Timeline::new([
         node("alive", "True", Value::Null),
         failed.clone(),
@@ -105,6 +107,7 @@ fn slow_nodes_are_no_outage_and_still_show_one_at_once() {
         outage.health("fast").is_empty(),
         "nobody was heard for six seconds"
     );
+
     run(&mut timeline, 34, &[]);
     assert!(!timeline.health("fast").is_empty(), "the others were heard");
 }
@@ -132,6 +135,7 @@ fn a_failed_node_is_tainted_once_another_is_ready() {
         .put(node("b", "False", not_ready));
     let plan = timeline.plan(&NodeHealth, &Key::cluster("a"));
     assert_eq!((summary(&plan).len(), plan.wake_at), (0, Some(at(3))));
+
     timeline.put(node("b", "True", Value::Null));
     assert_eq!(
         timeline.health("a"),

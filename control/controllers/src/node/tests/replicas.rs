@@ -112,6 +112,7 @@ fn room_is_not_promised_twice() {
         "q",
         "the replacement has yet to be created"
     );
+
     for node in [Value::Null, json!("alive")] {
         assert_eq!(
             moved(
@@ -141,6 +142,7 @@ fn a_replica_without_a_place_stays_until_there_is_one_or_for_the_default_time() 
         on("q", "alive"),
     ]);
     let plan = timeline.plan(&StrandedReplicas::new(&config()), &Key::cluster("replicas"));
+
     assert_eq!(
         plan,
         Plan {

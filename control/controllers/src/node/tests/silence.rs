@@ -29,6 +29,7 @@ fn a_node_without_heartbeats_becomes_unknown_after_the_grace_period() {
         Some(at(14))
     );
     assert_eq!(timeline.verdicts("a", &["b"]), (Some(14), Some(14)));
+
     let unknown = "Ready=Unknown(NodeStatusUnknown) MemoryPressure=Unknown(NodeStatusNeverUpdated) \
         DiskPressure=Unknown(NodeStatusNeverUpdated) PIDPressure=Unknown(NodeStatusNeverUpdated)";
     assert_eq!(
@@ -59,6 +60,7 @@ fn a_node_keeps_its_pods_longer_while_the_heartbeats_of_most_others_lag() {
         }
         timeline.verdicts("a", &["b", "c"])
     };
+
     assert_eq!(verdicts(&["b", "c"], 8), (Some(14), Some(30)));
     assert_eq!(verdicts(&["b"], 8), (Some(14), Some(14)), "one slow node");
     assert_eq!(
@@ -148,6 +150,7 @@ fn the_first_node_of_an_outage_is_not_blamed() {
         Some(141),
         "an outage"
     );
+
     timeline.until(101, &["a", "b"]);
     assert_eq!(
         timeline.verdicts("a", &["b"]).1,

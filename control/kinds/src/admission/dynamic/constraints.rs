@@ -246,6 +246,7 @@ mod tests {
             assert_eq!(is_covered, expected, "{resources} {subresource}");
         }
         let scope = json!({"scope": "Cluster", "operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]});
+
         assert!(!write("", "pods", |write| Rule::of(&scope)
             .covers(write, write.kind)));
     }
@@ -273,6 +274,7 @@ mod tests {
                     })
             })
         };
+
         assert_eq!(seen(&["v2"], "Exact").as_deref(), Some("as written"));
         assert_eq!(
             seen(&["v1", "v2"], "Equivalent").as_deref(),
@@ -293,6 +295,7 @@ mod tests {
                 Constraints::of_policy(&constraints).selects(write, &pod, &cluster)
             })
         };
+
         assert!(selects(
             json!({"namespaceSelector": {"matchLabels": {"env": "prod"}}})
         ));

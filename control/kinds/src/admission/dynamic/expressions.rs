@@ -374,6 +374,7 @@ mod tests {
             )
         };
         let (first, second) = (run(1), run(2));
+
         assert_eq!([first.0, second.0], ["ann1", "ann2"]);
         assert!(Arc::ptr_eq(&first.1, &second.1));
     }

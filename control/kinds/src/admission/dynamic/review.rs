@@ -314,6 +314,7 @@ mod tests {
                 ..Answer::default()
             })
         );
+
         let denied =
             read(json!({"uid": "u", "allowed": false, "status": {"message": "no", "code": 403}}))
                 .unwrap()
@@ -324,6 +325,7 @@ mod tests {
             (403, "admission webhook \"hook.io\" denied the request: no")
         );
         assert_eq!(read(json!({"uid": "u"})).unwrap().denial.unwrap().code, 400);
+
         let error = read(json!({"uid": "other", "allowed": true})).unwrap_err();
         assert!(error.contains("expected response.uid"), "{error}");
     }
@@ -382,6 +384,7 @@ mod tests {
                 review.request("").get("namespace").cloned()
             })
         };
+
         assert_eq!(namespace("namespaces"), Some(json!("a")));
         assert_eq!(namespace("pods"), Some(json!("default")));
         assert_eq!(namespace("nodes"), None);

@@ -136,6 +136,7 @@ fn an_update_of_a_service_is_judged_by_what_it_adds() {
         &update(&balancer("team", 81), &balancer("team", 8080)),
         "belongs to a Service",
     );
+
     let conflicting = service("team", "192.0.2.50", 80);
     assert_outcome(
         &update(

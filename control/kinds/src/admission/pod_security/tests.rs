@@ -64,6 +64,7 @@ fn the_baseline_forbids_ways_to_take_over_the_node() {
         .iter()
         .map(|why| why.strip_prefix(prefix).unwrap_or(why))
         .collect();
+
     expect![[r#"
         host namespaces (hostNetwork=true, hostPID=true)
         hostPath volumes (volume "v")
@@ -137,6 +138,7 @@ fn a_stricter_namespace_reports_its_pods() {
     };
     let cluster = Cluster::with("pods", &pod("b")).and("pods", &pod("a"));
     let strict = namespace("pod-security.kubernetes.io/enforce: baseline");
+
     expect![[r#"
         existing pods in namespace "team" violate the new PodSecurity enforce level "baseline:latest"
         a (and 1 other pod): host namespaces
@@ -155,6 +157,7 @@ fn pods_that_run_may_be_updated() {
         &namespace("pod-security.kubernetes.io/enforce: baseline"),
     );
     let pod = "{metadata: {name: p}, spec: {hostPID: true, containers: [{name: a, image: i}]}}";
+
     assert!(updated(&PodSecurity, &cluster, "pods", pod, pod).starts_with("metadata:"));
     assert!(
         updated(
@@ -217,6 +220,7 @@ fn labelling_a_namespace_respects_exemptions() {
         r#"namespace "team" is exempt from Pod Security, and the policy (enforce=restricted:v1.30) will be ignored"#
     ]]
     .assert_eq(&warnings(&PodSecurity, &configured("", "namespaces: [team]"), "namespaces", &strict));
+
     let cluster = configured("", "runtimeClasses: [kata]").and("pods", SANDBOXED);
     assert!(
         updated(

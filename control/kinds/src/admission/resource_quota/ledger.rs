@@ -155,6 +155,7 @@ mod tests {
         [pod("1", ""), pod("1", ""), pod("250m", "silver")]
             .iter()
             .for_each(|usage| expected.add(usage));
+
         assert_eq!(ledger.totals(), &expected);
         assert_eq!((ledger.object_count(), ledger.distinct.len()), (3, 2));
     }

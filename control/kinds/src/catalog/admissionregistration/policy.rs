@@ -430,6 +430,7 @@ mod tests {
         let valid = format!(
             "{{metadata: {{name: a}}, spec: {{{CONSTRAINTS}, validations: [{{expression: 'true'}}]}}}}"
         );
+
         assert_eq!(invalid(kind, &valid), "");
         assert_eq!(row(kind, &valid), "a | 1 | <unset> | <unknown>");
         expect![[r#"
@@ -461,6 +462,7 @@ mod tests {
                 "{{spec: {{{CONSTRAINTS}, reinvocationPolicy: Never, mutations: [{mutation}]}}}}"
             )
         };
+
         assert_eq!(
             invalid(
                 kind,
@@ -482,6 +484,7 @@ mod tests {
         };
         let valid = "paramKind: {apiVersion: v1, kind: ConfigMap}, variables: [{name: a, expression: '1'}, {name: b, expression: variables.a + 1}],
                      validations: [{expression: variables.b > 2 && params.data.x == object.metadata.name, messageExpression: string(variables.b)}]";
+
         assert_eq!(errors(valid), "");
         expect![[r#"
             spec.matchConditions[0].expression: Invalid value: "1 +": compilation failed: ERROR: <input>:1:4: Syntax error: mismatched input '<EOF>' expecting {'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}

@@ -180,6 +180,7 @@ mod tests {
             kind,
             "{spec: {paramRef: {}, validationActions: [Warn, Warn]}}",
         ));
+
         let binding = "{metadata: {name: a}, spec: {policyName: p, paramRef: {name: n1}}}";
         assert_eq!(row(kind, binding), "a | p | */n1 | <unknown>");
     }

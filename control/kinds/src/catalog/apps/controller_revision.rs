@@ -100,6 +100,7 @@ mod tests {
     #[test]
     fn revisions_are_immutable_objects() {
         let revisions = kind("apps", "controllerrevisions");
+
         assert_eq!(invalid(revisions, "{data: {a: b}, revision: 1}"), "");
         assert_eq!(
             invalid(revisions, "{}"),

@@ -297,6 +297,7 @@ mod tests {
             strategy.prepare_for_update(&mut new, &old, &context());
             new["metadata"]["annotations"]["deprecated.daemonset.template.generation"].clone()
         };
+
         assert_eq!(generation(LOG), "1");
         assert_eq!(
             generation(&LOG.replace("spec: {selector", "spec: {minReadySeconds: 3, selector")),

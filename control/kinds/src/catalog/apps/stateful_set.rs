@@ -396,6 +396,7 @@ mod tests {
             ),
             r#"spec.serviceName: Invalid value: "x": field is immutable"#
         );
+
         let larger = invalid_update(
             kind("apps", "statefulsets"),
             &DB.replace("1024Mi", "2Gi"),

@@ -297,6 +297,7 @@ mod tests {
             apiVersion: autoscaling/v1
         "#]]
         .assert_eq(&yaml(&served));
+
         kind("v1").strategy.convert_to_storage(&mut served);
         // Version 1 has the processor time last.
         stored["spec"]["metrics"].as_array_mut().unwrap().reverse();
@@ -314,6 +315,7 @@ mod tests {
             spec.scaleTargetRef.apiVersion: Invalid value: "": apiVersion must specify API group
             spec.maxReplicas: Required value"#]]
         .assert_eq(&invalid(kind("v1"), "{spec: {}}"));
+
         let changes = "behavior: {scaleUp: {selectPolicy: Most, stabilizationWindowSeconds: 3601, policies: [
             {type: Pods, value: 0, periodSeconds: 1801}]}}, metrics: [{type: Fast},
             {type: Resource, resource: {name: cpu, target: {type: Utilization}}},

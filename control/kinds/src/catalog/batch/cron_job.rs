@@ -237,6 +237,7 @@ mod tests {
             made["spec"]["jobTemplate"]["spec"]["template"]["spec"]["dnsPolicy"],
             "ClusterFirst"
         );
+
         let mut spec = made["spec"].clone();
         crate::catalog::json_fields::remove(&mut spec, "jobTemplate");
         expect![[r"
@@ -267,6 +268,7 @@ mod tests {
             spec.jobTemplate.spec.selector: Invalid value: {}: `selector` will be auto-generated
             spec.jobTemplate.spec.manualSelector: Unsupported value: true: supported values: "nil", "false""#]]
         .assert_eq(&invalid(kind("batch", "cronjobs"), &changed));
+
         let zoned = BACKUP
             .replace("'0 3", "'TZ=UTC 0 3")
             .replace("name: backup", &format!("name: {}", "a".repeat(53)));

@@ -558,6 +558,7 @@ mod tests {
             ),
             ""
         );
+
         let refused = invalid_update(
             kind("batch", "jobs"),
             &job(false, "y", "b"),
@@ -598,6 +599,7 @@ mod tests {
             ),
             "Running | 1/3 | 60s"
         );
+
         let done = "succeeded: 1, startTime: '2026-01-01T00:00:00Z', completionTime: '2026-01-01T00:00:07Z',
                     conditions: [{type: Complete, status: 'True'}]";
         assert_eq!(job("completions: 1", done), "Complete | 1/1 | 7s");

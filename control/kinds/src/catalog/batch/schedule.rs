@@ -228,6 +228,7 @@ mod tests {
     #[test]
     fn fields_are_sets_of_values() {
         let every = calendar("*/15 8-18/5 1,15 jan-MAR ?");
+
         assert_eq!(every.minutes, 1 | 1 << 15 | 1 << 30 | 1 << 45);
         assert_eq!(every.hours, 1 << 8 | 1 << 13 | 1 << 18);
         assert_eq!(every.days_of_month, 1 << 1 | 1 << 15);

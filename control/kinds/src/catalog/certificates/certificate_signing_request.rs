@@ -476,6 +476,7 @@ pub(crate) mod tests {
         let kind = kind(GROUP, "certificatesigningrequests");
         let valid =
             format!("{{spec: {{request: {REQUEST}, signerName: a.b/c, usages: [client auth]}}}}");
+
         assert_eq!(invalid(kind, &valid), "");
         expect![[r#"
             spec.request: Invalid value: "YQ==": PEM block type must be CERTIFICATE REQUEST
@@ -496,6 +497,7 @@ pub(crate) mod tests {
         let check = |new, old, subresource| {
             lines(&strategy.validate_subresource_update(new, old, subresource))
         };
+
         assert_eq!(check(&approved, &pending, "approval"), "");
         assert_eq!(
             check(&approved, &pending, "status"),
@@ -515,6 +517,7 @@ pub(crate) mod tests {
         strategy.prepare_for_subresource_update(&mut new, &with(""), "approval", &context());
         let time =
             "lastUpdateTime: '2026-01-01T00:05:00Z', lastTransitionTime: '2026-01-01T00:05:00Z'";
+
         assert_eq!(
             new,
             with(&format!("{{type: Approved, status: 'True', {time}}}"))

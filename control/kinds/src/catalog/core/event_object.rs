@@ -254,6 +254,7 @@ mod tests {
     #[test]
     fn an_event_is_in_the_namespace_of_its_object() {
         let misplaced = "{metadata: {namespace: a}, involvedObject: {namespace: b}}";
+
         expect![[
             r#"involvedObject.namespace: Invalid value: "b": does not match event.namespace"#
         ]]

@@ -409,6 +409,7 @@ mod tests {
                 .nth(1),
             Some("Unknown")
         );
+
         let unknown =
             "{metadata: {name: node-1}, status: {conditions: [{type: Ready, status: Unknown}]}}";
         assert_eq!(

@@ -457,6 +457,7 @@ mod tests {
               phase: Pending
         "#]]
         .assert_eq(&made);
+
         let made = created(
             kind("", "persistentvolumeclaims"),
             "{spec: {dataSource: {kind: Secret, name: a}}}",
@@ -508,6 +509,7 @@ mod tests {
             invalid_update(claims, &bound(DATA, "2Gi"), &bound(&larger, "2Gi")),
             "spec.resources.requests.storage: Forbidden: field can not be less than status.capacity"
         );
+
         let named = DATA.replace(
             "accessModes",
             "volumeName: pv-1, storageClassName: fast, accessModes",

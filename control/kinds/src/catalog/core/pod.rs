@@ -351,6 +351,7 @@ mod tests {
         kind("", "pods")
             .strategy
             .prepare_for_status_update(&mut new, &old, &context());
+
         assert_eq!(
             new,
             object(

@@ -245,11 +245,13 @@ mod tests {
                 .scale(&controller)
                 .unwrap(),
         ));
+
         kind("", "replicationcontrollers")
             .strategy
             .apply_scale(&mut controller, &json!({"spec": {"replicas": 5}}))
             .unwrap();
         assert_eq!(controller["spec"]["replicas"], 5);
+
         let error = kind("", "replicationcontrollers")
             .strategy
             .apply_scale(&mut controller, &json!({"spec": {"replicas": -5}}))

@@ -291,6 +291,7 @@ mod tests {
     fn names_amounts_and_scopes_are_validated() {
         let quotas = kind("", "resourcequotas");
         let valid = "{spec: {hard: {cpu: 1, requests.example.com/gpu: 1, count/jobs.batch: 3, pods: 2}, scopes: [Terminating]}}";
+
         assert_eq!(invalid(quotas, valid), "");
         expect![[r#"
             spec.hard[disks]: Invalid value: "disks": must be a standard resource type or fully qualified

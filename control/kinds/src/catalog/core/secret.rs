@@ -325,6 +325,7 @@ mod tests {
                 .warnings(&json!({"type": "kubernetes.io/tls", "data": {"tls.crt": pem(chain), "tls.key": pem(key)}}))
                 .concat()
         };
+
         assert_eq!(warnings("CERTIFICATE", "EC PRIVATE KEY"), "");
         assert!(warnings("PRIVATE KEY", "CERTIFICATE").ends_with("may have been switched"));
         assert!(warnings("CERTIFICATE", "CERTIFICATE").contains("a certificate rather than a key"));

@@ -339,6 +339,7 @@ mod tests {
             .strategy
             .prepare_for_update(&mut new, &old, &context());
         assert_eq!(new, old);
+
         let mut new = object("{metadata: {name: s}, spec: {ports: [{port: 80}]}}");
         kind("", "services")
             .strategy

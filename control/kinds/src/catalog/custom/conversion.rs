@@ -272,6 +272,7 @@ mod tests {
             &[&old()],
             answer(&with("/metadata", metadata)),
         );
+
         assert_eq!(result, Ok(vec![expected]));
     }
 
@@ -308,6 +309,7 @@ mod tests {
             returned invalid converted object at index 0: must have the same name: w != x
             returned invalid converted object at index 0: metadata.labels.a: Invalid value: must be a string"#]]
         .assert_eq(&results.map(converted).join("\n"));
+
         let label = converted(answer(&with("/metadata/labels", json!({"a": "not valid"}))));
         assert!(
             label.contains("metadata.labels: Invalid value: \"not valid\""),

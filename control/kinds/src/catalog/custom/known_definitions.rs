@@ -167,9 +167,11 @@ mod tests {
         let fresh = definition("widgets", "Widget");
         assert!(!insert(&mut known, 1, &fresh));
         assert_eq!(known.unsettled(), ["widgets.test.io"]);
+
         let mut established = accepted(&known, fresh);
         assert!(insert(&mut known, 2, &established));
         assert!(known.unsettled().is_empty());
+
         let kinds = known.kinds();
         assert_eq!(
             kinds
@@ -178,6 +180,7 @@ mod tests {
                 .collect::<Vec<_>>(),
             ["v1", "v1beta1"]
         );
+
         // A change of the status alone must not end watches.
         established["status"]["storedVersions"] = json!(["v1"]);
         assert!(!insert(&mut known, 3, &established));
@@ -199,6 +202,7 @@ mod tests {
             "\"WidgetList\" is already in use"
         );
         assert_eq!(refused["status"]["conditions"][1]["reason"], "NotAccepted");
+
         insert(&mut known, 3, &refused);
         assert!(known.unsettled().is_empty());
         known.retain(|name| name != "widgets.test.io");

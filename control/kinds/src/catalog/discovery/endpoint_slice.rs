@@ -308,6 +308,7 @@ mod tests {
             kind("discovery.k8s.io", "endpointslices"),
             "{addressType: IPv4, endpoints: [{addresses: ['fd00::1', 127.0.0.1, 010.0.0.1]}, {}], ports: [{port: 1}, {}]}",
         ));
+
         let own = "{metadata: {namespace: default, labels: {kubernetes.io/service-name: kubernetes}}, addressType: IPv4, endpoints: [{addresses: [127.0.0.1]}]}";
         assert_eq!(invalid(kind("discovery.k8s.io", "endpointslices"), own), "");
         let named = "{addressType: FQDN, endpoints: [{addresses: [a.b., c], hints: {forZones: [{name: z}, {name: z}]}}]}";

@@ -221,6 +221,7 @@ mod tests {
             row(kind("", "events"), &event.to_string()),
             row(kind("events.k8s.io", "events"), EVENT)
         );
+
         strategy.convert_from_storage(&mut event);
         assert_eq!(event, object(EVENT));
     }

@@ -310,6 +310,7 @@ mod tests {
         let kind = kind("flowcontrol.apiserver.k8s.io", "flowschemas");
         let valid = "{metadata: {name: a}, spec: {priorityLevelConfiguration: {name: p}, rules: [{subjects: [{kind: User, user: {name: u}}],
                       resourceRules: [{verbs: [get], apiGroups: ['*'], resources: ['*'], namespaces: ['*']}]}]}}";
+
         assert_eq!(invalid(kind, valid), "");
         assert_eq!(row(kind, valid), "a | p | 0 | <none> | <unknown> | ?");
         expect![[r#"

@@ -417,9 +417,11 @@ mod tests {
                 .is_empty()
         );
         assert!(strategy.warnings(&object(ingress)).is_empty());
+
         let annotated =
             object("{metadata: {annotations: {kubernetes.io/ingress.class: a}}, spec: {}}");
         assert_eq!(strategy.warnings(&annotated).len(), 1);
+
         let bucket = |class: &str| {
             let backend = "{resource: {kind: Bucket, name: b}}";
             strategy
@@ -438,6 +440,7 @@ mod tests {
             "{{metadata: {{name: i}}, spec: {{ingressClassName: nginx, tls: [{{}}], rules: {rules}}},
                status: {{loadBalancer: {{ingress: [{{ip: 10.0.0.2}}, {{hostname: a.b}}]}}}}}}"
         );
+
         assert_eq!(
             row(kind(GROUP, "ingresses"), &ingress),
             "i | nginx | a,b,c + 1 more... | 10.0.0.2,a.b | 80, 443 | <unknown>"

@@ -333,6 +333,7 @@ mod tests {
         );
         assert_eq!(invalid_update(policies, &rules(500), &rules(500)), "");
         assert_ne!(invalid_update(policies, &rules(500), &rules(499)), "");
+
         let block = serde_json::json!({"ipBlock": {"except": vec![""; 19_999]}});
         let large = serde_json::json!({"spec": {"egress": [{"to": [block], "ports": [{}]}]}});
         let expected = "Too many: 20001: must have at most 20000 peers, ports and exceptions";

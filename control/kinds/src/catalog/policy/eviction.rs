@@ -248,6 +248,7 @@ mod tests {
             decide(&pod("Running", "False"), &exhausted),
             Ok(Eviction::Budgeted(&exhausted[0]))
         );
+
         let unready = decide(&pod("Running", "False"), &satisfied);
         assert_eq!(
             unready,
@@ -255,6 +256,7 @@ mod tests {
                 budget: Some(&satisfied[0])
             })
         );
+
         let two = [exhausted[0].clone(), satisfied[0].clone()];
         assert_eq!(decide(&pod("Running", "True"), &two).unwrap_err().code, 500);
     }
@@ -267,6 +269,7 @@ mod tests {
         }));
         let spent = spend(&full, "p", &ctx).unwrap();
         assert_eq!(spent["status"]["disruptedPods"], json!({"p": ctx.now}));
+
         for (status, code, expected) in [
             (
                 json!({"observedGeneration": 2, "currentHealthy": 2, "desiredHealthy": 2}),

@@ -114,11 +114,13 @@ mod tests {
             rules[0].resources: Required value: resource rules must supply at least one resource
             rules[1].nonResourceURLs: Invalid value: ["/healthz"]: namespaced rules cannot apply to non-resource URLs"#]]
         .assert_eq(&invalid(kind(GROUP, "roles"), "{rules: [{}, {verbs: [get], nonResourceURLs: [/healthz]}]}"));
+
         let mixed = "{rules: [{verbs: [get], nonResourceURLs: [/healthz], resources: [pods]}], aggregationRule: {}}";
         expect![[r#"
             rules[0].nonResourceURLs: Invalid value: ["/healthz"]: rules cannot apply to both regular resources and non-resource URLs
             aggregationRule.clusterRoleSelectors: Required value: at least one clusterRoleSelector required if aggregationRule is non-nil"#]]
         .assert_eq(&invalid(kind(GROUP, "clusterroles"), mixed));
+
         let core = "{rules: [{verbs: [get], apiGroups: [''], resources: [pods]}]}";
         assert_eq!(invalid(kind(GROUP, "roles"), core), "");
     }

@@ -365,6 +365,7 @@ mod tests {
             claim["spec"]["devices"]["requests"][0]["exactly"]["count"],
             1
         );
+
         let template = format!("{{spec: {{spec: {request}}}}}");
         let template = created_value(kind("resource.k8s.io", "resourceclaimtemplates"), &template);
         assert_eq!(

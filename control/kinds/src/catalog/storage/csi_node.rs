@@ -140,6 +140,7 @@ mod tests {
             kind,
             "{spec: {drivers: [{name: a}, {name: a, nodeID: n1, topologyKeys: [zone, zone], allocatable: {count: -1}}]}}",
         ));
+
         let with = |id: &str, count: u8| {
             format!(
                 "{{metadata: {{name: a}}, spec: {{drivers: [{{name: d, nodeID: {id}, allocatable: {{count: {count}}}}}]}}}}"

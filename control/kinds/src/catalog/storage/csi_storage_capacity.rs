@@ -73,6 +73,7 @@ mod tests {
     fn the_class_is_fixed_and_the_capacity_is_not() {
         let kind = kind("storage.k8s.io", "csistoragecapacities");
         let old = "{storageClassName: a, capacity: 1Gi}";
+
         assert_eq!(
             invalid_update(kind, "{storageClassName: a, capacity: 2Gi}", old),
             ""

@@ -63,6 +63,7 @@ mod tests {
     #[test]
     fn parameters_are_mandatory_and_fixed() {
         let kind = kind("storage.k8s.io", "volumeattributesclasses");
+
         assert_eq!(
             invalid(kind, "{driverName: d}"),
             "parameters: Required value: must contain at least one key/value pair"

@@ -123,6 +123,7 @@ fn a_namespace_is_removed_once_finalized() {
         panic!("the finalizer delays the removal");
     };
     assert_eq!(marked["status"]["phase"], "Terminating");
+
     let body = object("{metadata: {name: team}, spec: {finalizers: []}}");
     let empty = namespace::finalize(&body, &marked);
     assert!(matches!(
@@ -143,6 +144,7 @@ fn a_pod_is_bound_and_deleted_gracefully() {
         panic!("the binding is written")
     };
     assert_eq!(bound["spec"]["nodeName"], "n1");
+
     let Ok(Deletion::Mark(going)) = verbs::delete(
         kind("", "pods"),
         &bound,
@@ -158,6 +160,7 @@ fn a_pod_is_bound_and_deleted_gracefully() {
             .cells(&going, "2026-01-01T00:05:00Z")[2],
         "Terminating"
     );
+
     let now = DeleteOptions {
         grace_period_s: Some(0),
         ..DeleteOptions::default()
@@ -205,12 +208,14 @@ fn an_object_that_breaks_a_newer_rule_or_limit_can_lose_its_finalizers() {
     };
     let release = "{metadata: {finalizers: [a.io/one]}}";
     assert!(matches!(patched(&old, release), Ok(Update::Write(_))));
+
     for more in [
         "{metadata: {finalizers: [a.io/three]}}",
         "{metadata: {finalizers: null}, data: {b: c}}",
     ] {
         assert_eq!(patched(&old, more).unwrap_err().code, 422, "{more}");
     }
+
     // More values than a body may have.
     old["data"] = vec![0; 400_000].into();
     let mut new = kontiki_schema::patch::merge(&old, &object(release)).unwrap();
@@ -231,6 +236,7 @@ fn an_update_may_keep_an_error_of_the_stored_object_but_not_add_one() {
         updated(kind, &old, new.clone(), Target::Main),
         Update::Write(_)
     ));
+
     new["template"]["spec"]["os"]["name"] = "beos".into();
     assert_eq!(
         verbs::update(kind, Some("default"), &old, new, Target::Main, &context())
@@ -248,6 +254,7 @@ fn an_empty_list_is_stored_as_null_and_an_older_one_is_no_change() {
         "{metadata: {name: a}, spec: {devices: {requests: []}}}",
     );
     assert_eq!(old.pointer("/spec/devices/requests"), Some(&Value::Null));
+
     old["spec"]["devices"]["requests"] = object("[]");
     let mut new = old.clone();
     new["metadata"]["labels"] = object("{a: b}");

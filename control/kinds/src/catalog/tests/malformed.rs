@@ -184,6 +184,7 @@ fn malformed_objects_never_cause_a_panic() {
             .flat_map(|thread| thread.join().unwrap())
             .collect()
     });
+
     assert!(panicked.is_empty(), "{panicked:#?}");
 }
 

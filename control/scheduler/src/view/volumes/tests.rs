@@ -267,6 +267,7 @@ fn a_node_takes_no_more_volumes_than_its_driver_allows() {
         "{}",
         decided(&view)
     );
+
     view.place(&pod("other"), "b");
     assert_eq!(decided(&view), "b", "the volume is already there");
 }

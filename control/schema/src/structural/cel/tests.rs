@@ -39,6 +39,7 @@ fn expressions_have_the_results_of_kubernetes() {
     let mut differences = String::new();
     let answers = answers["expressions"].as_array().unwrap();
     assert!(!answers.is_empty(), "no answers are recorded");
+
     for answer in answers {
         let text = answer["name"].as_str().unwrap();
         let ours = run(text);
@@ -185,6 +186,7 @@ fn a_long_rule_on_a_large_schema_is_estimated_at_once() {
         Place::Validation,
     )
     .unwrap();
+
     // 31 items fit into a request, so each term costs two reads and a comparison of four units.
     assert_eq!(
         compiled.estimated_cost(Object {

@@ -33,6 +33,7 @@ fn defaults_are_those_of_kubernetes() {
     let mut definition = definition();
     default_definition(&mut definition);
     let names = &definition["spec"]["names"];
+
     assert_eq!(
         (&names["singular"], &names["listKind"]),
         (&json!("crontab"), &json!("CronTabList"))

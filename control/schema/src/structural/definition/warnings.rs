@@ -85,6 +85,7 @@ mod tests {
             }}}}]}})
         };
         let odd = definition("color");
+
         assert_eq!(
             definition_warnings(&odd, None),
             ["unrecognized format \"color\""]

@@ -185,6 +185,7 @@ mod tests {
             (Server::Pod("web".to_owned()), 443),
             (Server::Host("10.0.0.2".to_owned()), 443),
         ];
+
         assert_eq!(ready_endpoints(&slice, "https"), expected);
         assert_eq!(ready_endpoints(&slice, ""), []);
     }

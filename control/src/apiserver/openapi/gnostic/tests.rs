@@ -174,6 +174,7 @@ fn protobuf_and_json_documents_are_equal() {
         .plain();
     let decoded = decode(&messages(), "Document", &message);
     let expected: Value = serde_json::from_slice(&json).unwrap();
+
     assert_eq!(difference(&decoded, &expected), None);
     assert!(expected["definitions"].as_object().unwrap().len() > 200);
 }

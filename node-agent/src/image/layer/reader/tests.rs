@@ -65,6 +65,7 @@ fn pax_values_may_contain_newlines() {
     let (entry, _) = read(&[pax(&records), file("short", b"")])
         .unwrap()
         .remove(0);
+
     assert_eq!(entry.xattrs, [("user.a".to_owned(), b"1\n\n2".to_vec())]);
     assert_eq!(
         (&entry.path[..], entry.uid, entry.modified),
@@ -86,6 +87,7 @@ fn numbers_may_be_blank_padded_or_binary() {
         fields.map(|field| number(field).unwrap()),
         [0, 0, 15, 15, 256, -2]
     );
+
     number(b"19").unwrap_err();
     let (entry, _) = read(&[pax(&[("uid", "")]), file("blank", b"")])
         .unwrap()
@@ -125,6 +127,7 @@ fn archives_of_old_and_careless_tools_are_read() {
         "Regular go/name 0",
         "Regular unpadded 2",
     ];
+
     assert_eq!(
         Vec::from_iter(entries.unwrap().into_iter().map(describe)),
         expected

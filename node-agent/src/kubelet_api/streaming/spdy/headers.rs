@@ -166,6 +166,7 @@ mod tests {
             HeaderReader::default().read(&bomb.finish().unwrap()),
             Err(SpdyError::TooLarge)
         ));
+
         for garbage in [
             &[][..],
             &[0x78],

@@ -33,6 +33,7 @@ fn an_answer_repeats_the_question() {
         (parsed.name.as_str(), parsed.kind, parsed.datagram_size()),
         ("a.b", A, 512)
     );
+
     let answer = parsed.answer(Code::Success, &addresses(2), 512);
     assert_eq!(answer[12..bytes.len()], bytes[12..]);
     let read = UpstreamAnswer::parse(answer, &bytes).unwrap();
@@ -57,6 +58,7 @@ fn long_answers_need_another_transport_or_a_larger_datagram() {
         &bytes,
     )
     .unwrap();
+
     // After 21 bytes of header and question, each address takes 16.
     assert_eq!(
         (
@@ -66,13 +68,16 @@ fn long_answers_need_another_transport_or_a_larger_datagram() {
         ),
         (true, 30, 501)
     );
+
     let bytes = query("a.b", A, &EXTENDED);
     let extended = Query::parse(&bytes).unwrap();
     assert_eq!(extended.datagram_size(), 1232);
+
     let answer =
         UpstreamAnswer::parse(extended.answer(Code::Success, &addresses(60), 1232), &bytes)
             .unwrap();
     assert!(!answer.is_truncated() && answer.addresses().count() == 60);
+
     let answer =
         UpstreamAnswer::parse(extended.answer(Code::Success, &addresses(99), 1232), &bytes)
             .unwrap();
@@ -102,6 +107,7 @@ fn the_target_of_an_alias_is_written_once() {
         .unwrap()
         .answer(Code::Success, &sections, 512);
     let target = bytes.len() + 12;
+
     assert_eq!(
         answer[target..target + 7],
         [1, b'a', 1, b'b', 0, 0xc0, target as u8]
@@ -131,6 +137,7 @@ fn lifetimes_pass() {
     let mut again = bytes.clone();
     again[0] = 9;
     let cached = UpstreamAnswer::parse(cache.get(&again, at(110)).unwrap(), &again).unwrap();
+
     assert_eq!(cached.ttl_s(), Some(20));
     assert_eq!(cache.get(&again, at(130)), None);
     assert_eq!(cache.get(&query("a.c", A, &EXTENDED), at(110)), None);

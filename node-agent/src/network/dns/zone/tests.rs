@@ -193,9 +193,11 @@ fn a_name_without_such_records_differs_from_no_name() {
     ] {
         assert_eq!(shown(name, A), "NoSuchName", "{name}");
     }
+
     // What a search list makes of other names.
     assert_eq!(shown("example.org.shop.svc.cluster.local", A), "NoSuchName");
     assert_eq!(shown("example.org.cluster.local", A), "NoSuchName");
+
     for name in ["example.org", "mycluster.local", "local"] {
         assert_eq!(shown(name, A), "Elsewhere", "{name}");
     }
@@ -232,6 +234,7 @@ fn addresses_have_names() {
     assert_eq!(shown("1.2.0.192.in-addr.arpa", PTR), "Elsewhere");
     assert_eq!(shown("cluster.local", SOA), "ns.dns.cluster.local");
     assert_eq!(shown("dns-version.cluster.local", TXT), SCHEMA_VERSION);
+
     let address = format!("1.{}8.b.d.0.1.0.0.2.ip6.arpa", "0.".repeat(23));
     assert_eq!(reversed(&address), Some("2001:db8::1".parse().unwrap()));
 }
@@ -257,5 +260,6 @@ fn an_answer_is_not_the_product_of_ports_and_endpoints() {
     );
     let outcome =
         Zone::new("cluster.local").find(&objects, &Name::new("db.shop.svc.cluster.local"), SRV);
+
     assert!(matches!(outcome, Outcome::Found { answers, .. } if answers.len() == DNS_TARGETS_MAX));
 }

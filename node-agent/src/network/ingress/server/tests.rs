@@ -278,6 +278,7 @@ async fn requests_reach_pods() {
         summary(&world.ask(post).await),
         format!("200 POST / HTTP/1.1 from 127.0.0.1 {seen}: hello\n")
     );
+
     let head = world
         .ask("HEAD / HTTP/1.1\nHost: shop.org\nConnection: close\n\n")
         .await;
@@ -404,6 +405,7 @@ async fn the_certificate_belongs_to_the_host() {
         summary(&response),
         "200 GET / HTTP/1.1 from 127.0.0.1 by https to shop.org: \n"
     );
+
     let error = world.connect_tls("else.org", "http/1.1").await.unwrap_err();
     assert!(error.to_string().contains("certificate"), "{error}");
 }
@@ -448,6 +450,7 @@ async fn an_upgraded_connection_survives_the_end_of_its_ingress() {
         head.starts_with("HTTP/1.1 101 ") && head.contains("upgrade: echo\r\n"),
         "{head}"
     );
+
     world.table.send_replace(Arc::default());
     world.serving.clear();
     for word in [b"one", b"two"] {

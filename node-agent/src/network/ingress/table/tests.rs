@@ -187,6 +187,7 @@ fn another_namespace_gets_no_requests_for_a_host_unless_it_is_shared() {
         ["api/login", "wild", "any", "else", "own"]
             .map(|path| answer(&table, &format!("shop.org/{path}")))
     };
+
     assert_eq!(answers(""), ["api", "404", "404", "404", "own"]);
     assert_eq!(
         answers("shop.org"),

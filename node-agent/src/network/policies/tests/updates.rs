@@ -21,6 +21,7 @@ fn a_new_pod_elsewhere_is_one_element() {
             && changes.removed.is_empty()
             && changes.old_chains.is_empty()
     );
+
     table.set_pod("new", new, false);
     assert!(table.update().is_empty());
     table.remove_pod("new");
@@ -83,6 +84,7 @@ fn changes_lead_to_the_same_rules_as_a_new_start() {
             .iter()
             .any(|element| matches!(element, Element::Member(..)))
     );
+
     kernel.set_policy("shop/1", None);
     follow(&mut kernel);
     assert!(kernel.is_empty() && kernel.contents().is_empty());
@@ -97,6 +99,7 @@ fn other_pods_and_namespaces_are_needed_only_by_rules_that_name_them() {
             namespaces,
         });
     let from = |peer: Value| json!({"podSelector": app("web"), "ingress": [{"from": [peer]}]});
+
     assert_eq!(needs(json!({"podSelector": {}})), none);
     assert_eq!(
         needs(json!({"podSelector": {}, "ingress": [{"ports": [{"port": "http"}]}]})),
@@ -127,6 +130,7 @@ fn only_pods_with_an_address_of_their_own_are_peers() {
             .for_each(|(pointer, value)| *pod.pointer_mut(pointer).unwrap() = value.clone());
         Pod::elsewhere(&serde_json::from_value(pod).unwrap()).map(|pod| pod.addresses[0])
     };
+
     assert_eq!(address(json!({})), Some(IpAddr::from([10, 1, 0, 2])));
     assert_eq!(
         address(json!({"/spec": {"containers": [], "hostNetwork": true}})),

@@ -15,6 +15,7 @@ fn keys_have_a_register_for_each_field() {
         frontend_key(&frontend),
         [10, 96, 0, 7, 17, 0, 0, 0, 0, 53, 0, 0]
     );
+
     let entry = entry(&Element::Choice(
         frontend,
         1,
@@ -37,6 +38,7 @@ fn chains_are_named_after_what_they_do() {
         hides_client: false,
     };
     assert_eq!(chain_name(&balance), "inside-3");
+
     let other = Balance {
         is_node_port: true,
         affinity_s: Some(60),

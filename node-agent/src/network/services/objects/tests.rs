@@ -37,6 +37,7 @@ fn a_new_list_removes_what_it_lacks() {
             objects.apply_service(Event::InitDone, changed);
         })
     };
+
     assert_eq!(list(&["a", "b"]), "a b");
     assert_eq!(list(&["b"]), "a b");
     assert_eq!(objects.services().count(), 1);
@@ -46,6 +47,7 @@ fn a_new_list_removes_what_it_lacks() {
 fn a_slice_can_move_to_another_service() {
     let mut objects = Objects::default();
     after(|changed| objects.apply_slice(Event::Apply(slice("s", "a")), changed));
+
     assert_eq!(
         after(|changed| objects.apply_slice(Event::Apply(slice("s", "b")), changed)),
         "a b"

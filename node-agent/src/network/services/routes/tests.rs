@@ -205,6 +205,7 @@ fn the_node_answers_for_cluster_dns_unless_pods_do() {
         Inside 10.96.0.10:53 Tcp -> [10.1.0.1:5353]
         Inside 10.96.0.10:53 Udp -> [10.1.0.1:53]"#]]
     .assert_eq(&shown(name, own, &[]));
+
     let other = json!({"spec": {"clusterIP": "10.96.0.10", "selector": {"k8s-app": "kube-dns"}, "ports": ports}});
     expect![[r#"
         Inside 10.96.0.10:53 Tcp -> []
@@ -319,12 +320,14 @@ fn a_service_past_a_limit_admits_nobody_where_it_exceeds_it() {
         (routes.len(), &*problem),
         (0, "not routed: it has 10001 ports, and the limit is 10000")
     );
+
     let (routes, problem) = large("a", [100, 100, 0, 1]);
     assert_eq!(
         problem,
         "its external addresses are not routed: ports times addresses exceed 10000"
     );
     assert!(routes.len() == 100 && routes.values().all(|route| route.owner == Owner::Service));
+
     let (routes, problem) = large("a", [100, 0, 501, 1]);
     assert_eq!(
         problem,

@@ -80,6 +80,7 @@ fn the_first_service_has_an_address_that_several_claim() {
         taken.added.contains(&choice(2)) && taken.removed.contains(&choice(3)),
         "{taken:?}"
     );
+
     let returned = table.update([(name("a"), BTreeMap::new())]);
     assert!(
         returned.added.contains(&choice(3)) && returned.removed.contains(&choice(2)),

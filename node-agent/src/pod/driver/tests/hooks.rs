@@ -23,6 +23,7 @@ async fn a_container_is_probed_and_shown_as_running_after_its_post_start_hook() 
     fixture.fakes.wait_for("run c probe").await;
     let order = ["start c 0", "run c hook", "status Running running"]
         .map(|text| fixture.fakes.index_of(text));
+
     assert!(order.is_sorted(), "{}", fixture.fakes.log());
     assert!(
         fixture.fakes.index_of("run c hook") < fixture.fakes.index_of("run c probe"),

@@ -19,6 +19,7 @@ async fn a_pod_waits_for_a_missing_config_map() {
         .files
         .volume_dir("u1", "kubernetes.io~configmap", "v")
         .join("k");
+
     assert_eq!(std::fs::read_to_string(path).unwrap(), "v");
 }
 

@@ -144,6 +144,7 @@ fn the_exits_that_a_dead_shim_has_recorded_count() {
     };
     let status = initialized("Never").restarted(100, &found).status(100);
     assert!(status.starts_with("Succeeded"), "{status}");
+
     found.containers[0].state = RestoredState::Unknown;
     let status = initialized("Never").restarted(100, &found).status(100);
     assert!(

@@ -38,6 +38,7 @@ fn a_sidecar_that_crashes_before_it_is_started_holds_up_later_containers() {
         "{}",
         replay.status(2)
     );
+
     let mut found = running(&[("s", "id2")]);
     found.containers[0].attempt = 1;
     let mut replay = replay.restarted(3, &found);
@@ -87,6 +88,7 @@ fn containers_wait_for_their_sidecar_again_in_a_new_sandbox() {
         .prepared(5)
         .image(5, 1)
         .started(6, 0, 1);
+
     assert_eq!(
         replay.see(7, probe_passed(1)).starts_and_stops(),
         "5: Start { container: 0, attempt: 1 }; 7: Start { container: 1, attempt: 1 }"
@@ -178,6 +180,7 @@ fn a_deletion_does_not_repeat_the_hook_of_a_restart() {
         )
         .deleted_by_user(6, 30)
         .see(7, hook_ended(1));
+
     assert_eq!(
         replay.script.matches("PreStop { container: 1").count(),
         1,

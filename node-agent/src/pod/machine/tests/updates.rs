@@ -34,6 +34,7 @@ fn ephemeral_containers_start_at_once_and_never_again() {
         3: "Started: Started container debug"
     "#]]);
     assert_eq!(replay.machine.target_of(2), Some("c"));
+
     let status = status::of(&replay.machine, None, &[], at(4));
     let ephemeral = &status.ephemeral_container_statuses.unwrap()[0];
     assert_eq!(
@@ -64,6 +65,7 @@ fn a_finished_pod_does_not_wait_for_ephemeral_containers() {
         4: "Killing: Stopping container debug"
         4: Stop { container: 1, grace_s: 30 }
     "#]]);
+
     assert!(
         replay.status(4).starts_with("Succeeded "),
         "{}",
@@ -117,6 +119,7 @@ fn cpu_changes_while_the_container_runs() {
     replay.script.clear();
     replay.see(2, Input::Pod(limited("Always", "2", "1Gi")));
     expect!["1 of 2, PodResizeInProgress None None"].assert_eq(&replay.resize_status(2));
+
     replay.see(
         3,
         Input::Resized {
@@ -125,11 +128,13 @@ fn cpu_changes_while_the_container_runs() {
     );
     expect![[r#"1 of 2, PodResizeInProgress Some("Error") Some("busy")"#]]
         .assert_eq(&replay.resize_status(3));
+
     replay.run(10).see(11, Input::Resized { error: None });
     expect!["2 of 2"].assert_eq(&replay.resize_status(11));
     replay.see(12, Input::ResizeDeferred(Some("full".into())));
     expect![[r#"2 of 2, PodResizePending Some("Deferred") Some("full")"#]]
         .assert_eq(&replay.resize_status(12));
+
     replay.script(expect![[r#"
         2: Resize { containers: [0] }
         3: "ResizeError: Pod resize error: busy"
@@ -169,11 +174,13 @@ fn a_resize_of_the_whole_pod_reaches_the_containers_that_inherit_its_limits() {
         (cpu(&replay).as_str(), replay.machine.is_resizing()),
         (r#""2" of "3""#, true)
     );
+
     replay.see(3, Input::Resized { error: None });
     assert_eq!(
         (cpu(&replay).as_str(), replay.machine.is_resizing()),
         (r#""3" of "3""#, false)
     );
+
     replay
         .see(4, Input::Pod(whole("3", "2Gi")))
         .script(expect![[r#"
@@ -237,6 +244,7 @@ fn a_new_image_replaces_the_container_once_after_a_second() {
         .image(6, 0)
         .started(6, 0, 1)
         .exited(7, 0, 1, 0);
+
     assert_eq!(
         replay.starts_and_stops(),
         "6: Stop { container: 0, grace_s: 30 }; 6: Start { container: 0, attempt: 1 }"
@@ -286,6 +294,7 @@ fn a_rule_restarts_all_containers_in_their_order() {
         "10: Stop { container: 0, grace_s: 0 }; 10: Stop { container: 1, grace_s: 0 }"
     );
     assert!(replay.status(11).contains("AllContainersRestarting=True"));
+
     replay
         .exited(12, 1, 0, 137)
         .image(12, 0)

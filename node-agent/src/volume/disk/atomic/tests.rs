@@ -54,6 +54,7 @@ fn the_fs_group_can_read_but_not_write() {
         Some(group),
     )
     .unwrap();
+
     assert_eq!(
         ["a", "a/token"].map(|path| std::fs::metadata(volume.join(path)).unwrap().mode() & 0o7777),
         [0o2755, 0o640]
@@ -73,6 +74,7 @@ fn an_update_replaces_the_version_and_removes_old_files() {
     assert!(write(&volume, &contents(&[("b", "3"), ("c", "4")]), None).unwrap());
     assert_eq!(listing(&volume), ["..data", "..v2", "b", "c"]);
     assert_eq!(std::fs::read_to_string(volume.join("b")).unwrap(), "3");
+
     let is_changed = write(&volume, &contents(&[("b", "3"), ("c", "4")]), None).unwrap();
     assert!(!is_changed, "the contents are the same");
     assert_eq!(listing(&volume), ["..data", "..v2", "b", "c"]);
@@ -146,6 +148,7 @@ fn planted_directories_and_fifos_are_removed() {
         std::fs::create_dir_all(volume.join("a/full")).unwrap();
     });
     refresh_after(|volume, _| std::fs::create_dir_all(volume.join("..v4294967295/full")).unwrap());
+
     // Opening a FIFO would block.
     refresh_after(|volume, _| {
         std::fs::remove_file(volume.join("..v1/a")).unwrap();
@@ -185,6 +188,7 @@ fn mount_points_outlast_updates() {
         [listing(&volume.join("d")), listing(&volume.join("tls"))],
         [["a", "inner"], ["ca", "keys"]]
     );
+
     let read = |path| std::fs::read_to_string(volume.join(path)).unwrap();
     assert_eq!(["d/a", "tls/ca", "file"].map(read), ["2", "2", ""]);
 }

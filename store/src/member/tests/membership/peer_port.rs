@@ -44,6 +44,7 @@ fn the_peer_port_reveals_no_ids_to_http_clients() {
             head.starts_with("HTTP/1.1 403 Forbidden\r\n") && !head.contains("cluster-id"),
             "{head}"
         );
+
         // With a certificate, clients get etcd's format.
         let (peer, client) = (
             &cluster.peers[&member].peer_urls[0],
@@ -64,6 +65,7 @@ fn the_peer_port_reveals_no_ids_to_http_clients() {
             ),
             (&"c".parse().unwrap(), &"application/json".parse().unwrap())
         );
+
         // This request is shorter than a handshake.
         let answer = http_to_peer_port(&cluster, member, "GET /version HTTP/1.0\r\n\r\n").await;
         assert!(
@@ -72,6 +74,7 @@ fn the_peer_port_reveals_no_ids_to_http_clients() {
             )),
             "{answer}"
         );
+
         let answer = http_to_peer_port(&cluster, member, "GET /raft HTTP/1.0\r\n\r\n").await;
         assert!(answer.starts_with("HTTP/1.0 404 Not Found\r\n"), "{answer}");
         assert_eq!(

@@ -48,6 +48,7 @@ fn a_violated_policy_denies_the_write() {
         Err("pods \"a\" is forbidden: ValidatingAdmissionPolicy 'p' with binding 'b' denied request: at most 2"
             .to_owned())
     );
+
     let warn = binding(
         "Validating",
         json!({"policyName": "p", "validationActions": ["Warn"]}),
@@ -68,6 +69,7 @@ fn policies_read_their_parameters() {
         );
         validated(policy("Validating", spec.clone()), binding).unwrap_err()
     };
+
     assert!(bound("limit").contains("failed expression: int(object.metadata"));
     assert!(bound("missing").contains("no params found"));
 }
@@ -98,6 +100,7 @@ fn mutations_are_applied_in_order() {
         })
     })
     .unwrap();
+
     assert_eq!(pod["metadata"]["labels"], json!({"a": "b", "c": "b"}));
 }
 
@@ -116,6 +119,7 @@ fn a_failing_variable_only_counts_when_it_is_read() {
         check("!has(object.metadata.annotations) || variables.owner != ''"),
         Ok(())
     );
+
     let error = check("variables.owner != ''").unwrap_err();
     assert!(
         error.ends_with("variable \"owner\" fails to evaluate: no such key: annotations"),

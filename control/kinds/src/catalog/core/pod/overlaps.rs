@@ -163,6 +163,7 @@ mod tests {
         );
         let mut warnings = Vec::new();
         super::warn(core_v1::PodSpec::of(&spec), &mut warnings);
+
         expect![[r#"
             volume "a" (Secret "s"): overlapping paths: "x/y" with "x"
             volume "b" (Projected): overlapping paths: "t" (ServiceAccountToken) with "t/u" (ConfigMap "c")

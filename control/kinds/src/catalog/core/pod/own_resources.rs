@@ -92,6 +92,7 @@ mod tests {
         }
         let mut spec = object("{resources: {limits: {memory: 1Gi}}, containers: [{}]}");
         complete(&mut spec);
+
         assert_eq!(spec["resources"]["requests"], object("{memory: 1Gi}"));
     }
 }

@@ -314,6 +314,7 @@ mod tests {
             "resources: {requests: {cpu: 1}},",
             "{requests: {cpu: 1}, limits: {cpu: 3}}",
         );
+
         assert_eq!(resize(reported, larger), r#"{"cpu":"3"}"#);
         assert!(resize("", larger).ends_with("Pod running on node without support for resize"));
         assert!(

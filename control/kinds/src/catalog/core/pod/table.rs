@@ -343,6 +343,7 @@ mod tests {
     #[test]
     fn a_deleted_pod_is_terminating_unless_finished() {
         let deleted = ", deletionTimestamp: '2026-01-01T00:04:00Z'";
+
         assert_eq!(
             shown(ONE, "phase: Running", deleted),
             "0/1 | Terminating | 0"

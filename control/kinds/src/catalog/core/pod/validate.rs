@@ -510,6 +510,7 @@ mod tests {
             .lines()
             .filter_map(|line| line.split(':').next())
             .collect();
+
         assert_eq!(
             fields,
             [

@@ -310,6 +310,7 @@ async fn backends_are_spoken_to_in_their_protocol() {
         200,
         &["seen-host: inner.org", "to shop.org"],
     );
+
     // The first proxy is a backend with TLS.
     let world = World::start(plain.https.port(), &[1], None).await;
     for protocol in ["HTTPS", "GRPCS"] {
@@ -349,6 +350,7 @@ async fn every_url_that_nginx_accepts_reaches_the_backend() {
     let paths = Vec::from_iter(
         paths.map(|path| Vec::from_iter(percent_encoding::percent_decode_str(path))),
     );
+
     assert_eq!(paths, [bytes.clone(), bytes], "{responses}");
 }
 
@@ -378,6 +380,7 @@ async fn a_request_that_keeps_leaving_the_cluster_is_stopped() {
             .map(|mark| ("cdn-loop".parse().unwrap(), mark.clone()))
             .collect();
     }
+
     assert_eq!(
         Response::<proxy::Body>::from(send(request).await.unwrap_err()).status(),
         StatusCode::LOOP_DETECTED

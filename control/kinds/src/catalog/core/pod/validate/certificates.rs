@@ -137,6 +137,7 @@ mod tests {
                 &mut errors,
             );
         }
+
         expect![[r#"
             bundle: Required value: either name or signerName must be specified
             bundle.path: Invalid value: "/a": must be a relative path

@@ -116,6 +116,7 @@ mod tests {
             errors(&narrowed, &format!("{selector}, {wide}"))
                 .contains("pod updates may not change")
         );
+
         for (new, old, error) in [
             (
                 "nodeSelector: {a: c}".to_owned(),

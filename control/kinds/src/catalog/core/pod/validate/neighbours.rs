@@ -246,6 +246,7 @@ mod tests {
         };
         let required = "requiredDuringSchedulingIgnoredDuringExecution";
         let preferred = "preferredDuringSchedulingIgnoredDuringExecution";
+
         assert_eq!(
             pod(&format!(
                 "{{podAntiAffinity: {{{required}: [{{{term}}}]}}}}"

@@ -206,6 +206,7 @@ mod tests {
             errors("os: {name: windows}", "windowsOptions: {runAsUserName: a}"),
             ""
         );
+
         let all = [
             errors(
                 "os: {name: windows}, hostPID: true, securityContext: {fsGroup: 0}",

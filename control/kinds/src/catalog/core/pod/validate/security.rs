@@ -307,6 +307,7 @@ mod tests {
             invalid(kind("", "pods"), &spec("hostUsers: false,")),
             unsupported
         );
+
         let refused = r#"spec.containers[0].securityContext.procMount: Invalid value: "Unmasked": `hostUsers` must be false to use `Unmasked`"#;
         assert_eq!(
             invalid(kind("", "pods"), &spec("")),

@@ -129,6 +129,7 @@ fn the_whole_range_can_be_allocated() {
         addresses,
         (1..7).map(|n| format!("10.96.0.{n}")).collect::<Vec<_>>()
     );
+
     let mut service = object("{metadata: {name: s}, spec: {type: ClusterIP}}");
     let error = allocate(
         &mut service,
@@ -148,6 +149,7 @@ fn an_update_keeps_allocated_values() {
     let mut new = object("{type: NodePort, ports: [{port: 1, protocol: TCP}]}");
     keep_allocated(&mut new, core_v1::ServiceSpec::of(&old));
     assert_eq!(new, old);
+
     let mut new = object("{type: ClusterIP, ports: [{port: 1, protocol: TCP, nodePort: 30001}]}");
     keep_allocated(&mut new, core_v1::ServiceSpec::of(&old));
     expect![[r#"
@@ -247,6 +249,7 @@ fn the_protocols_of_a_port_share_its_node_port_if_they_can() {
         node_ports("{port: 53, protocol: TCP}, {port: 53, protocol: UDP}"),
         [30407, 30407]
     );
+
     let dns = "{port: 53, protocol: TCP}, {port: 53, protocol: UDP, nodePort: 30053}";
     assert_eq!(node_ports(dns), [30053, 30053]);
     assert_eq!(
