@@ -184,7 +184,7 @@ pub(crate) const VOLUME_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// After walking local volumes, the agent uses the results for this many times as long.
 pub(crate) const VOLUME_MEASURING_PAUSE: u32 = 100;
 /// How long the directory of a deleted local volume is kept for an undo.
-pub const DELETED_VOLUME_KEPT: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const DELETED_VOLUME_KEPT: Duration = Duration::from_secs(24 * 3600);
 /// Interval between checks for kept volumes that have to go.
 pub(crate) const VOLUME_SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// Below this share of free space on a disk that has only volumes, kept ones are deleted.
@@ -194,7 +194,7 @@ pub(crate) const KEPT_MEASURING_WAIT: Duration = Duration::from_millis(500);
 /// More than the names of a namespace and a claim.
 pub(crate) const CLAIM_NOTE_BYTES_MAX: u64 = 512;
 /// Directories in directories of a volume that moves. A deeper one fails the move.
-pub const MOVED_DEPTH_MAX: usize = 256;
+pub(crate) const MOVED_DEPTH_MAX: usize = 256;
 /// The piece in which a volume is read and sent. A multiple of the block size.
 pub(crate) const VOLUME_CHUNK_BYTES: usize = 256 * 1024;
 /// The description of one file of a moving volume, with its attributes. More fails the move.

@@ -34,11 +34,6 @@ pub fn set_defaults(request: &mut Value) {
     }
 }
 
-/// [`with_audiences_of`] the default issuer.
-pub fn with_audience(request: &Value) -> Value {
-    with_audiences_of(&Issuer::default(), request)
-}
-
 /// The request as validating policies and webhooks see it: with the audiences that it will get.
 pub fn with_audiences_of(issuer: &Issuer, request: &Value) -> Value {
     let mut request = request.clone();
