@@ -39,7 +39,8 @@ struct Measured {
 }
 
 impl Disks {
-    /// `summary` is that of `sample`, and so has its pods and containers in the same order.
+    /// Adds the figures to `summary`. It was made from `sample`, and so has the same pods and
+    /// containers in the same order.
     pub(crate) async fn complete(
         &self,
         summary: &mut Value,
@@ -48,9 +49,11 @@ impl Disks {
         files: &Files,
         accounting: &dyn Accounting,
     ) {
-        let Ok(disk) = rustix::fs::statvfs(files.scratch_dir()) else {
+        let scratch_dir = files.scratch_dir();
+        let Ok(Ok(disk)) = spawn_blocking(move || rustix::fs::statvfs(scratch_dir)).await else {
             return;
         };
+
         let time = sample.at.to_string();
         let whole = file_system(&disk, &time);
         let part = |used: DiskUse| {
@@ -80,16 +83,16 @@ impl Disks {
             };
             stats["ephemeral-storage"] = part(used.disk.unwrap_or_default());
 
-            for (index, container) in account.containers.iter().enumerate() {
+            for (position, container) in account.containers.iter().enumerate() {
                 let own = used.containers.iter().find(|it| it.id == container.id);
                 let Some(all) = own.and_then(|it| it.disk) else {
                     continue;
                 };
-                let logs = logs.get(&container.name).copied().unwrap_or_default();
-                stats["containers"][index]["logs"] = part(logs);
-                stats["containers"][index]["rootfs"] = part(DiskUse {
-                    bytes: all.bytes.saturating_sub(logs.bytes),
-                    inodes: all.inodes.saturating_sub(logs.inodes),
+                let log = logs.get(&container.name).copied().unwrap_or_default();
+                stats["containers"][position]["logs"] = part(log);
+                stats["containers"][position]["rootfs"] = part(DiskUse {
+                    bytes: all.bytes.saturating_sub(log.bytes),
+                    inodes: all.inodes.saturating_sub(log.inodes),
                 });
             }
 
