@@ -4,6 +4,7 @@
 //! the defaults that kube-apiserver would have added when reading it.
 
 use std::collections::HashMap;
+use std::fmt;
 
 use anyhow::{Result, anyhow};
 use kontiki_api::mvccpb::KeyValue;
@@ -20,7 +21,7 @@ const PROTOBUF_MAGIC: &[u8] = b"k8s\0";
 
 /// kube-apiserver's own bookkeeping, below its prefix.
 const INTERNAL: [&str; 4] = ["health", "masterleases", "peerserverleases", "ranges"];
-/// Likewise outside of it, and what a Kontiki cluster may have left there.
+/// kube-apiserver's bookkeeping outside its prefix, and what a Kontiki cluster may have left there.
 const INTERNAL_OUTSIDE: [&str; 2] = ["compact_rev_key", "/kontiki/"];
 
 /// Former versions whose fields have the same names and numbers as in the served one, for all of
@@ -56,6 +57,32 @@ pub(super) enum Entry {
     Foreign,
 }
 
+/// Why a stored object cannot be converted.
+#[derive(Debug)]
+enum Unconvertible {
+    NotServed,
+    NotJson,
+    Protobuf(String),
+    FormerVersion(String),
+    OtherKind { expected: String },
+    WrongType { path: String },
+}
+
+impl fmt::Display for Unconvertible {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotServed => f.write_str("Kontiki does not serve this resource"),
+            Self::NotJson => f.write_str("it is not a JSON object"),
+            Self::Protobuf(message) => f.write_str(message),
+            Self::FormerVersion(version) => {
+                write!(f, "it is stored as {version}, which has no equivalent")
+            }
+            Self::OtherKind { expected } => write!(f, "it is no {expected}"),
+            Self::WrongType { path } => write!(f, "{path} has a wrong type or format"),
+        }
+    }
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Resource {
     pub group: String,
@@ -63,7 +90,7 @@ pub(super) struct Resource {
 }
 
 impl Resource {
-    /// As kubectl takes it.
+    /// Returns the name as kubectl takes it.
     pub(super) fn name(&self) -> String {
         match self.group.as_str() {
             "" => self.plural.clone(),
@@ -122,7 +149,7 @@ impl Converter {
         let plain = decrypted.as_deref().unwrap_or(&kv.value);
         let object = match kind {
             Some(kind) => built_in(kind, plain),
-            None if group.is_empty() => Err("Kontiki does not serve this resource".to_owned()),
+            None if group.is_empty() => Err(Unconvertible::NotServed),
             None => json(plain),
         };
         Ok(match object {
@@ -131,7 +158,8 @@ impl Converter {
         })
     }
 
-    /// What the new store has for a key. The report has named those that are unreadable.
+    /// Returns what the new store has for a key. An unreadable object is left out, since the report
+    /// has named it.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -161,7 +189,7 @@ impl Converter {
         providers.unwrap_or_default()
     }
 
-    /// `None` for plain text.
+    /// Decrypts a value. Returns `None` if the value is plain text.
     fn decrypt(&self, resource: &Resource, kv: &KeyValue) -> Result<Option<Vec<u8>>> {
         if !kv.value.starts_with(ENCRYPTED.as_bytes()) {
             return Ok(None);
@@ -189,12 +217,12 @@ impl Converter {
     }
 }
 
-fn json(plain: &[u8]) -> Result<Value, String> {
+fn json(plain: &[u8]) -> Result<Value, Unconvertible> {
     let object = stored::parse(plain).filter(Value::is_object);
-    object.ok_or_else(|| "it is not a JSON object".to_owned())
+    object.ok_or(Unconvertible::NotJson)
 }
 
-fn built_in(kind: &Kind, plain: &[u8]) -> Result<Value, String> {
+fn built_in(kind: &Kind, plain: &[u8]) -> Result<Value, Unconvertible> {
     let served = kind.api_version();
     let ensure_same_layout = |version: &str| {
         let fits = |(former, only): &(&str, Option<&str>)| {
@@ -203,15 +231,16 @@ fn built_in(kind: &Kind, plain: &[u8]) -> Result<Value, String> {
         if version == served || SAME_LAYOUT.iter().any(fits) {
             Ok(())
         } else {
-            Err(format!(
-                "it is stored as {version}, which has no equivalent"
-            ))
+            Err(Unconvertible::FormerVersion(version.to_owned()))
         }
     };
 
     let mut object = if plain.starts_with(PROTOBUF_MAGIC) {
-        ensure_same_layout(protobuf::api_version(plain).map_err(|error| error.message)?)?;
-        protobuf::decode_as(plain, &served).map_err(|error| error.message)?
+        let version =
+            protobuf::api_version(plain).map_err(|error| Unconvertible::Protobuf(error.message))?;
+        ensure_same_layout(version)?;
+        protobuf::decode_as(plain, &served)
+            .map_err(|error| Unconvertible::Protobuf(error.message))?
     } else {
         let mut object = json(plain)?;
         match object["apiVersion"].as_str().unwrap_or_default() {
@@ -223,13 +252,15 @@ fn built_in(kind: &Kind, plain: &[u8]) -> Result<Value, String> {
     };
 
     if object["kind"] != kind.kind {
-        return Err(format!("it is no {}", kind.kind));
+        return Err(Unconvertible::OtherKind {
+            expected: kind.kind.clone(),
+        });
     }
     stored::check_types(kind.type_ref(), &object)
-        .map_err(|path| format!("{path} has a wrong type or format"))?;
+        .map_err(|path| Unconvertible::WrongType { path })?;
     kind.strategy.default(&mut object);
 
-    // A server stores it so, and then serves an object without parsing it.
+    // A server stores objects in this form, and then serves them without parsing.
     if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
         metadata.remove("resourceVersion");
         metadata.sort_keys();
