@@ -1,4 +1,4 @@
-//! Decides whether a local volume can move, and what that means for its pods. Pure.
+//! Decides whether a local volume can move, and what that means for its pods. It does no I/O.
 
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -56,19 +56,23 @@ impl Plan {
             "the volume is ephemeral, so it ends with its pod"
         );
 
-        let directory = directory_of(volume);
-        let directory = directory
+        let directory = directory_of(volume)
             .with_context(|| format!("{name} is not a volume of the built-in provisioner"))?;
         let source = node_of(volume, nodes)
             .with_context(|| format!("the node of the volume {name} is gone"))?;
 
-        let node = nodes.iter().find(|node| node.name_any() == target);
-        let node = node.with_context(|| format!("the cluster has no node {target}"))?;
-        let parent = node.annotations().get(VOLUME_DIRECTORY);
-        let parent =
-            parent.with_context(|| format!("node {target} has no directory for volumes"))?;
-        let host = node.labels().get(HOSTNAME);
-        let host = host.with_context(|| format!("node {target} has no label {HOSTNAME}"))?;
+        let node = nodes
+            .iter()
+            .find(|node| node.name_any() == target)
+            .with_context(|| format!("the cluster has no node {target}"))?;
+        let parent = node
+            .annotations()
+            .get(VOLUME_DIRECTORY)
+            .with_context(|| format!("node {target} has no directory for volumes"))?;
+        let host = node
+            .labels()
+            .get(HOSTNAME)
+            .with_context(|| format!("node {target} has no label {HOSTNAME}"))?;
 
         let users = pods.iter().filter(|pod| needs(pod, &claim.name_any()));
         let mut notes: Vec<String> = users.flat_map(|pod| fate(pod, node)).collect();
@@ -98,8 +102,10 @@ impl Plan {
             ..
         } = self;
         let last = format!("Move the volume of {namespace}/{claim} from {source} to {target}");
-        let steps = self.notes.iter().chain([&last]);
-        let steps: String = steps
+        let steps: String = self
+            .notes
+            .iter()
+            .chain([&last])
             .map(|step| format!("  - {}\n", escaped(step)))
             .collect();
         format!("This will:\n{steps}")
