@@ -30,11 +30,12 @@ const NAMING_ANNOTATIONS: [(&str, &str); 2] = [
 /// What one object needs.
 #[derive(Default)]
 pub(crate) struct Needs<'a> {
-    /// Kinds and names.
+    /// The kind and the name of each object that it refers to.
     named: Vec<(&'a str, &'a str)>,
-    /// The definition of its own kind.
+    /// The definition of the object's own kind.
     definition: Option<String>,
-    /// A role's groups. An operator does not start without the definitions that it watches.
+    /// The API groups in a role's rules. An operator does not start without the definitions that it
+    /// watches.
     groups: Vec<&'a str>,
     /// The labels of the roles that a ClusterRole aggregates.
     selectors: Vec<&'a serde_json::Map<String, Value>>,
@@ -56,7 +57,7 @@ impl<'a> Needs<'a> {
         }
 
         match object.kind() {
-            // Their fields are data, or a schema.
+            // The fields of these kinds are data, or a schema.
             Kind::ConfigMap | Kind::Definition | Kind::Secret => {}
             Kind::ClusterRole | Kind::Role => needs.add_role(object),
             Kind::Claim => {

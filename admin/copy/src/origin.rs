@@ -33,7 +33,7 @@ pub(crate) fn is_system_namespace(name: &str) -> bool {
 pub(crate) fn is_built_in(object: &Object) -> bool {
     let name = object.name();
     let has_reserved_name = match (object.kind(), object.namespace()) {
-        // It may hold objects of users too.
+        // A namespace may hold objects of users too.
         (Kind::Namespace, _) => return false,
         (Kind::ServiceCidr, _) => true,
         (Kind::PriorityClass, _) => name.starts_with("system-"),
@@ -52,7 +52,7 @@ pub(crate) fn is_built_in(object: &Object) -> bool {
     has_reserved_name
         || SYSTEM_LABELS.iter().any(|it| object.label(it).is_some())
         || object.annotation("apf.kubernetes.io/autoupdate-spec") == Some("true")
-        // It would let the source's machines join the target.
+        // A bootstrap token would let the source's machines join the target.
         || object.text("/type") == Some("bootstrap.kubernetes.io/token")
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn is_generated(object: &Object, source: &Objects) -> bool {
     }
 }
 
-/// Whether it is a namespace's `default` ServiceAccount, as the cluster has made it.
+/// Whether the object is a namespace's `default` ServiceAccount, as the cluster has made it.
 pub(crate) fn is_blank_account(object: &Object) -> bool {
     let maps = [&object.metadata.labels, &object.metadata.annotations];
     object.kind() == Kind::ServiceAccount

@@ -15,7 +15,7 @@ const DEFAULT_STORAGE_CLASS: &str = "storageclass.kubernetes.io/is-default-class
 /// The labels that tie a Job's pods to its uid.
 const JOB_UID_LABELS: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
 
-/// The copy has neither owners nor field managers, which the driver adds.
+/// Makes the copy of an object. It has neither owners nor field managers, which the driver adds.
 pub(crate) fn rewrite(original: &Object, target: &Objects) -> (Object, Vec<Change>) {
     let mut copy = bare(original);
     let mut changes = Vec::new();
@@ -37,7 +37,7 @@ pub(crate) fn rewrite(original: &Object, target: &Objects) -> (Object, Vec<Chang
         Kind::Job => changes.extend(rewrite_job(&mut copy, original)),
         Kind::MutatingWebhooks => changes.push(Change::AfterPods),
         Kind::Pod => rewrite_pod(&mut copy),
-        // Its Deployment scales it once it has adopted it. So no pod of an old revision starts.
+        // The Deployment scales a ReplicaSet after adopting it. So no pod of an old revision starts.
         Kind::ReplicaSet if original.is_revision() => copy.fields["spec"]["replicas"] = 0.into(),
         Kind::Secret if original.is_token() => changes.push(rewrite_token(&mut copy)),
         Kind::Service => changes.extend(load_balancer_addresses(original)),
@@ -69,8 +69,8 @@ fn bare(original: &Object) -> Object {
         namespace: metadata.namespace,
         labels: metadata.labels,
         annotations: metadata.annotations,
-        // Those of built-in kinds are added by controllers, which the target may lack. Those of a
-        // custom resource may be its author's choice.
+        // The finalizers of built-in kinds are added by controllers, which the target may lack. A
+        // custom resource may have finalizers that its author has chosen.
         finalizers: metadata.finalizers.filter(|_| original.resource.is_custom),
         ..ObjectMeta::default()
     };
@@ -109,7 +109,8 @@ fn rewrite_pod(pod: &mut Object) {
     }
 }
 
-/// The target would delete a Secret that names another uid, and keep a token that it cannot verify.
+/// Lets the target issue a new token. It would delete a Secret that names another uid, and keep a
+/// token that it cannot verify.
 fn rewrite_token(secret: &mut Object) -> Change {
     secret.remove_annotation("kubernetes.io/service-account.uid");
     secret.remove("/data", "token");
@@ -138,7 +139,8 @@ fn serve_built_in(class: &mut Object, target: &Objects) -> Option<Change> {
     Some(Change::BuiltInProxy)
 }
 
-/// Of two default classes the newer wins, so a copy would displace the target's.
+/// Leaves the role of the default to the target's class. Of two default classes the newer wins, so
+/// a copy would displace the target's.
 fn yield_default(class: &mut Object, annotation: &str, target: &Objects) -> Option<Change> {
     let is_default = |it: &Object| it.annotation(annotation) == Some("true");
     let mut others = target.values().filter(|it| it.kind() == class.kind());

@@ -1,7 +1,7 @@
 //! Decides which objects of the source are copied, and why each of the others is not.
 //!
-//! First each object is judged alone. Then those go whose controller does not come along. Last,
-//! what remains brings the cluster-wide objects that it needs.
+//! First each object is judged alone. Then the objects go whose controller does not come along.
+//! Last, each remaining object brings the cluster-wide objects that it needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,49 +26,53 @@ enum Verdict {
 
 pub(crate) fn select<'a>(source: &'a Source, target: &Target, volumes: &Volumes) -> Selection<'a> {
     let mut left_out = BTreeMap::new();
-    let mut candidates = Vec::new();
+    let mut copied = Vec::new();
+    let mut optional = Vec::new();
     for (key, object) in &source.objects {
         match judge(object, source, target, volumes) {
-            Verdict::Copy => candidates.push((object, None)),
-            Verdict::IfNeeded(reason) => candidates.push((object, Some(reason))),
+            Verdict::Copy => copied.push(object),
+            Verdict::IfNeeded(reason) => optional.push((object, reason)),
             Verdict::Never(reason) => {
                 left_out.insert(key.clone(), reason);
             }
         }
     }
 
-    // A loop, because an object that goes may be the controller of others.
+    // This repeats, because an object that goes may be the controller of others.
     loop {
-        let coming: BTreeSet<&str> = candidates.iter().map(|(it, _)| it.uid()).collect();
-        let count = candidates.len();
-        candidates.retain(|(object, _)| {
+        let candidates = copied
+            .iter()
+            .chain(optional.iter().map(|(object, _)| object));
+        let coming: BTreeSet<&str> = candidates.map(|object| object.uid()).collect();
+        let count = copied.len() + optional.len();
+        let mut stays = |object: &Object| {
             let reason = missing_partner(object, &coming, source, target);
             left_out.extend(reason.map(|reason| (object.key(), reason)));
             reason.is_none()
-        });
-        if candidates.len() == count {
+        };
+
+        copied.retain(|object| stays(object));
+        optional.retain(|(object, _)| stays(object));
+        if copied.len() + optional.len() == count {
             break;
         }
     }
 
-    let (mut copied, mut optional): (Vec<_>, Vec<_>) =
-        candidates.into_iter().partition(|(_, it)| it.is_none());
+    // The list grows meanwhile, so that what is needed brings its own needs.
     let mut next = 0;
-    while let Some((object, _)) = copied.get(next) {
+    while let Some(&object) = copied.get(next) {
         let needs = Needs::of(object);
         if !needs.is_empty() {
-            copied.extend(optional.extract_if(.., |(other, _)| needs.includes(other)));
+            let needed = optional.extract_if(.., |(other, _)| needs.includes(other));
+            copied.extend(needed.map(|(other, _)| other));
         }
         next += 1;
     }
 
     for (object, reason) in optional {
-        left_out.extend(reason.map(|reason| (object.key(), reason)));
+        left_out.insert(object.key(), reason);
     }
-    Selection {
-        copied: copied.into_iter().map(|(object, _)| object).collect(),
-        left_out,
-    }
+    Selection { copied, left_out }
 }
 
 fn judge(object: &Object, source: &Source, target: &Target, volumes: &Volumes) -> Verdict {
@@ -91,8 +95,9 @@ fn judge(object: &Object, source: &Source, target: &Target, volumes: &Volumes) -
 
 /// Why no target would want the object.
 fn exclusion(object: &Object, source: &Source) -> Option<Reason> {
-    let namespace = object.namespace();
-    let namespace = namespace.and_then(|it| source.objects.get(&Key::core("Namespace", None, it)));
+    let namespace = object
+        .namespace()
+        .and_then(|name| source.objects.get(&Key::core("Namespace", None, name)));
     let is_deleted = |it: &Object| it.metadata.deletion_timestamp.is_some();
     let controller = object.controller().map(Kind::of_owner);
 
@@ -157,7 +162,7 @@ fn cluster_wide(object: &Object, source: &Source) -> Verdict {
     }
 }
 
-/// The namespaces for whose sake a cluster-wide object exists. Empty if it does not say.
+/// The namespaces for whose sake a cluster-wide object exists, if the object tells.
 fn served_namespaces(object: &Object) -> Vec<&str> {
     let mut namespaces: Vec<&str> = services(object).map(|(it, _)| it).collect();
     namespaces.extend(object.release().map(|(namespace, _)| namespace));
@@ -189,8 +194,9 @@ pub(crate) fn services(object: &Object) -> impl Iterator<Item = (&str, &str)> {
         }
         _ => Vec::new(),
     };
-    let references = references.into_iter();
-    references.filter_map(|it| it["namespace"].as_str().zip(it["name"].as_str()))
+    references
+        .into_iter()
+        .filter_map(|service| service["namespace"].as_str().zip(service["name"].as_str()))
 }
 
 /// Why this target cannot take the object.
