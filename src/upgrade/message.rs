@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::owner::Owner;
 use super::package::Digest;
 
-/// The same on API servers and node agents.
+/// The path is the same on API servers and node agents.
 pub const PATH: &str = "/kontiki/v1/upgrade";
 
 /// The body of a response. The error is a sentence for the operator.
@@ -84,7 +84,7 @@ pub struct ServiceId(pub PathBuf);
 pub struct Progress {
     pub runs: Runs,
     pub is_guarded: bool,
-    /// An installation has begun and not ended, so a package may be half configured.
+    /// Whether an installation has begun and not ended, so that a package may be half configured.
     pub is_installing: bool,
     /// Why the last trial has failed.
     pub failure: Option<String>,
@@ -96,7 +96,7 @@ pub struct Progress {
 pub enum Runs {
     Installed,
     Staged,
-    /// Such as a file that has been replaced since.
+    /// The service runs another file, such as one that has been replaced since.
     Other,
 }
 

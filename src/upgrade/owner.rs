@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::package::{Kind, read_installer};
 
-/// Each exits with 0 if a package owns the file.
+/// Each of these commands exits with 0 if a package owns the file.
 const OTHER_MANAGERS: [(&str, &[&str]); 3] = [
     ("rpm", &["--query", "--file"]),
     ("pacman", &["--query", "--owns"]),
@@ -91,7 +91,7 @@ fn dpkg(package: &str, file: &Path) -> Result<Command> {
     Ok(dpkg)
 }
 
-/// The new release's own script knows where its units and man pages go.
+/// Runs the new release's own script, which knows where its units and man pages go.
 fn installer(prefix: &Path, tarball: &Path) -> Result<Command> {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(read_installer(tarball)?);
@@ -101,7 +101,8 @@ fn installer(prefix: &Path, tarball: &Path) -> Result<Command> {
     Ok(shell)
 }
 
-/// `None` if the manager is not installed, or does not know the file.
+/// Asks a package manager about a file. Returns `None` if the manager is not installed, or does not
+/// know the file.
 fn search(manager: &str, words: &[&str], file: &Path) -> Result<Option<String>> {
     let output = match Command::new(manager).args(words).arg(file).output() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -119,7 +120,7 @@ fn search(manager: &str, words: &[&str], file: &Path) -> Result<Option<String>> 
     }
 }
 
-/// The output of a command that succeeds.
+/// Runs a command that has to succeed, and returns its output.
 pub(super) fn run(command: &mut Command) -> Result<String> {
     let name = command.get_program().display().to_string();
     let output = command.stdin(Stdio::null()).output();

@@ -52,7 +52,7 @@ impl Program {
         about.is_ok_and(|it| it.is_dir() && it.uid() == rustix::process::geteuid().as_raw())
     }
 
-    /// `None` if the process has exited.
+    /// Returns which file the process runs, or `None` if it has exited.
     pub fn run_by(&self, pid: u32) -> Option<Runs> {
         Some(match executable(pid).ok()? {
             file if file == self.installed => Runs::Installed,

@@ -79,14 +79,14 @@ impl Service {
         }))
     }
 
-    /// `None` if it has exited.
+    /// Returns which file the process runs, or `None` if it has exited.
     pub fn runs(&self) -> Option<Runs> {
         self.program.run_by(self.pid)
     }
 
     pub fn signal(&self, signal: Signal) {
         if let Some(pid) = self.pid.try_into().ok().and_then(Pid::from_raw) {
-            // It fails if the process has exited, which the caller sees in `runs`.
+            // This fails if the process has exited, which the caller sees in `runs`.
             let _ = kill_process(pid, signal);
         }
     }

@@ -1,5 +1,6 @@
 //! Puts a package's program beside the installed one, and checks that this machine can run it.
 
+use std::env::consts::ARCH;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::Path;
@@ -76,17 +77,15 @@ fn unpack(package: &Path, program: &Program, wanted: &Digest) -> Result<()> {
     write().with_context(|| format!("cannot write {}", staged.display()))
 }
 
-/// Running the program finds a wrong architecture, missing libraries and a `noexec` mount alike.
+/// Asks the staged program for its release. Running it finds a wrong architecture, missing
+/// libraries and a `noexec` mount alike.
 async fn probe(staged: &Path) -> Result<Release> {
     let mut command = tokio::process::Command::new(staged);
-    let output = command.arg(helper::COMMAND).kill_on_drop(true).output();
-    let output = tokio::time::timeout(PROBE_TIMEOUT, output).await;
-    let output = output.context("the new program hangs")?.with_context(|| {
-        format!(
-            "the new program does not run on this {} machine",
-            std::env::consts::ARCH
-        )
-    })?;
+    let running = command.arg(helper::COMMAND).kill_on_drop(true).output();
+    let output = tokio::time::timeout(PROBE_TIMEOUT, running)
+        .await
+        .context("the new program hangs")?
+        .with_context(|| format!("the new program does not run on this {ARCH} machine"))?;
 
     let complaint = String::from_utf8_lossy(&output.stderr);
     if complaint.contains("unrecognized subcommand") {
@@ -94,8 +93,7 @@ async fn probe(staged: &Path) -> Result<Release> {
     }
     ensure!(
         output.status.success(),
-        "the new program does not run on this {} machine ({}): {}",
-        std::env::consts::ARCH,
+        "the new program does not run on this {ARCH} machine ({}): {}",
         output.status,
         complaint.lines().next().unwrap_or_default()
     );
@@ -110,10 +108,9 @@ fn check(release: &Release, data_format: u16) -> Result<()> {
     } = release;
 
     // An emulator would run it, slowly and without seccomp.
-    let own = std::env::consts::ARCH;
     ensure!(
-        architecture == own,
-        "the new program is for {architecture}, not for {own}"
+        architecture == ARCH,
+        "the new program is for {architecture}, not for {ARCH}"
     );
     ensure!(
         *newest_format >= data_format,
