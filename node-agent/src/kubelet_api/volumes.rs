@@ -83,7 +83,7 @@ fn success(_: ()) -> Json<Value> {
 }
 
 async fn list(State(served): State<Served>) -> Answer<Json<Vec<StoredVolume>>> {
-    // Large volumes are measured on, for the next request.
+    // After the timeout, large volumes are still measured, for the next request.
     let _ = tokio::time::timeout(KEPT_MEASURING_WAIT, served.with_volumes(measure_kept)).await;
 
     let list = |volumes: LocalVolumes| {
@@ -108,11 +108,8 @@ async fn list(State(served): State<Served>) -> Answer<Json<Vec<StoredVolume>>> {
 fn measure_kept(volumes: LocalVolumes) -> io::Result<()> {
     KEPT_BYTES.lock().retain(|path, _| path.exists());
 
-    for entry in volumes
-        .list()?
-        .iter()
-        .filter(|entry| entry.kept_until().is_some())
-    {
+    let entries = volumes.list()?;
+    for entry in entries.iter().filter(|entry| entry.kept_until().is_some()) {
         let name = entry.file_name();
         let path = volumes.dir.join(&name);
         let mut known = KEPT_BYTES.lock();
@@ -169,10 +166,9 @@ async fn export(State(served): State<Served>, Path(name): Path<String>) -> Answe
             let phase = pod.and_then(|pod| pod.status.as_ref()?.phase.as_deref());
             matches!(phase, Some("Succeeded" | "Failed"))
         };
-        match pods_linking(&files, &volumes.dir.join(volume))
-            .iter()
-            .find(|uid| !has_ended(uid))
-        {
+
+        let users = pods_linking(&files, &volumes.dir.join(volume));
+        match users.iter().find(|uid| !has_ended(uid)) {
             Some(uid) => Err(io::Error::new(
                 io::ErrorKind::ResourceBusy,
                 format!("the pod {uid} still uses the volume"),
@@ -184,7 +180,7 @@ async fn export(State(served): State<Served>, Path(name): Path<String>) -> Answe
 
     let (reader, writer) = tokio::io::duplex(VOLUME_CHUNK_BYTES);
     let mut out = BufWriter::with_capacity(VOLUME_CHUNK_BYTES, SyncIoBridge::new(writer));
-    // It fails only once the receiver has gone.
+    // The export fails only once the receiver has gone.
     drop(spawn_blocking(move || volumes.export(&name, &mut out)));
     Ok(Body::from_stream(ReaderStream::with_capacity(
         reader,
@@ -204,10 +200,9 @@ async fn import(
     let chunks = body
         .into_data_stream()
         .timeout(VOLUME_COPY_SILENCE_MAX)
-        .map(move |chunk| {
-            let chunk =
-                chunk.map_err(|_| io::Error::other("the other node has stopped sending"))?;
-            let chunk = chunk
+        .map(move |received| {
+            let chunk = received
+                .map_err(|_| io::Error::other("the other node has stopped sending"))?
                 .map_err(|error| io::Error::other(format!("the connection has failed: {error}")))?;
             counter.fetch_add(chunk.len() as u64, Ordering::Relaxed);
             io::Result::Ok(chunk)
