@@ -1,27 +1,31 @@
-"""Each add-on installs its own manifests, and then does its job. It is run twice, around a change of leader."""
+"""MetalLB, Traefik, CoreDNS, Argo CD's engine, the Prometheus operator and CloudNativePG."""
 
-import json
-import subprocess
 from pathlib import Path
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
-from build import ARGO, STATE_METRICS, source
-from cluster import TIMEOUT_S, apply, expect, expect_field, field, output
+from build import Go, Image, of_program
+from cluster import TIMEOUT_S, AddOn, apply, commit, expect, expect_field, field, output
 from harness import comes_true, kubectl, shell
+from sources import ours, read
 
-HERE = Path(__file__).resolve().parent
-
-
-def ours(name):
-    return (HERE / "manifests" / f"{name}.yaml").read_text()
-
-
-def read(module, *patterns):
-    return "\n---\n".join(file.read_text() for pattern in patterns for file in sorted(source(module).glob(pattern)))
+# These need older libraries, so each is built in its own module. The second is the engine of Argo CD 3.2.
+STATE_METRICS = "k8s.io/kube-state-metrics/v2@v2.20.0"
+ARGO = "github.com/argoproj/gitops-engine@v0.7.1-0.20251217140045-5baed5604d2d"
+PROMETHEUS_OPERATOR = "github.com/prometheus-operator/prometheus-operator"
+CLOUDNATIVE_PG = "github.com/cloudnative-pg/cloudnative-pg"
+COREDNS = of_program("coredns", Go("./coredns"))
 
 
-class Replacements:
+class Replacements(AddOn):
     """MetalLB gives Traefik an address, at which another machine reaches an Ingress. CoreDNS resolves names."""
+
+    def images(self):
+        return [
+            COREDNS,
+            of_program("metallb-controller", Go("go.universe.tf/metallb/controller")),
+            of_program("metallb-speaker", Go("go.universe.tf/metallb/speaker")),
+            of_program("traefik", None),
+        ]
 
     def install(self, _):
         shell("""ip netns add outside; ip link set wall netns outside
@@ -58,105 +62,58 @@ class Replacements:
         )
 
 
-class CertManager:
-    """An Ingress serves the certificate of a CA issuer, and its successor when it is renewed."""
-
-    def install(self, _):
-        chart = source("github.com/cert-manager/cert-manager") / "deploy/charts/cert-manager"
-        templates = [f"--show-only=templates/{name}.yaml" for name in ["serviceaccount", "rbac"]]
-        apply(
-            subprocess.check_output(
-                ["helm", "template", "cert-manager", chart, "--namespace=default", *templates], text=True
-            )
-        )
-        apply(read("github.com/cert-manager/cert-manager", "deploy/crds/*.yaml"))
-
-        shell(
-            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ca.key -out ca.crt -subj /CN=ca 2>&1"
-        )
-        kubectl("create", "secret", "tls", "ca", "--cert=ca.crt", "--key=ca.key")
-        apply(ours("cert-manager"))
-
-    def work(self, cluster, name):
-        apply(ours("web").replace("NAME", name))
-        tls = {
-            "metadata": {"annotations": {"cert-manager.io/issuer": "ca"}},
-            "spec": {"tls": [{"hosts": [f"{name}.test"], "secretName": name}]},
-        }
-        kubectl("patch", f"ingress/{name}", "--type=merge", "--patch", json.dumps(tls))
-
-        port = urlsplit(cluster.ready["ingress"]["https"]).port or 443
-        visit = [
-            "curl",
-            "--silent",
-            "--cacert",
-            "ca.crt",
-            "--resolve",
-            f"{name}.test:{port}:127.0.0.1",
-            f"https://{name}.test:{port}",
-        ]
-        expect(visit, f"page of {name}")
-
-        def serial():
-            return [
-                line for line in output(*visit, "--write-out", "%{certs}").splitlines() if line.startswith("Serial")
-            ]
-
-        first = serial()
-        assert first, "curl shows no serial number"
-        # What `cmctl renew` does.
-        renew = [
-            {
-                "op": "add",
-                "path": "/status/conditions/-",
-                "value": {"type": "Issuing", "status": "True", "reason": "ManuallyTriggered"},
-            }
-        ]
-        expect_field(f"certificate/{name}", ".status.conditions[*].type", "Ready")
-        kubectl("patch", f"certificate/{name}", "--subresource=status", "--type=json", "--patch", json.dumps(renew))
-        expect_field(f"certificate/{name}", ".status.revision", "2")
-        assert comes_true(lambda: serial() not in ([], first), TIMEOUT_S), "the old certificate is still served"
-
-
-class Argo:
+class Argo(AddOn):
     """It applies a commit, finds no drift, and prunes what the next commit removes."""
+
+    def images(self):
+        return [
+            Image("argo", {"argo": Go("./agent", ARGO)}, packages=("git",)),
+        ]
 
     def install(self, _):
         kubectl("create", "namespace", "gitops-agent")
         Path("repository").mkdir()
         Path("repository/kept.yaml").write_text(ours("synced").replace("NAME", "kept"))
-        self.commit()
+        commit(Path("repository"))
 
         roles, _ = read(ARGO, "agent/manifests/install.yaml").split("apiVersion: apps/v1")
         apply(roles + ours("argo").replace("REPOSITORY", str(Path("repository").resolve())), "--namespace=gitops-agent")
 
-    def commit(self):
-        shell(
-            "cd repository; git init -q; git add -A; git -c user.name=test -c user.email=test@example.org commit -qm change"
-        )
-
     def work(self, _, name):
         file, objects = Path(f"repository/{name}.yaml"), [f"{kind}/{name}" for kind in ["service", "deployment"]]
         file.write_text(ours("synced").replace("NAME", name))
-        self.commit()
+        commit(Path("repository"))
 
         log = ["kubectl", "logs", "--namespace=gitops-agent", "deployment/argo", "--tail=200"]
         for unchanged in [f"service/{name} unchanged", f"deployment.apps/{name} unchanged"]:
             expect(log, unchanged)
 
         file.unlink()
-        self.commit()
+        commit(Path("repository"))
         for pruned in objects:
             expect(["kubectl", "get", "--namespace=gitops-agent", pruned], "NotFound")
         kubectl("get", "--namespace=gitops-agent", "service/kept")
 
 
-class Prometheus:
+class Prometheus(AddOn):
     """Through a ServiceMonitor, it learns of a new Deployment from kube-state-metrics."""
+
+    def images(self):
+        return [
+            # From conda-forge. Debian's Prometheus has no discovery for Kubernetes.
+            of_program("prometheus", None),
+            of_program("prometheus-operator", Go(f"{PROMETHEUS_OPERATOR}/cmd/operator")),
+            Image(
+                "prometheus-config-reloader",
+                {"prometheus-config-reloader": Go(f"{PROMETHEUS_OPERATOR}/cmd/prometheus-config-reloader")},
+                links={"usr/bin/prometheus-config-reloader": "/opt/bin/prometheus-config-reloader"},
+            ),
+            of_program("kube-state-metrics", Go(".", STATE_METRICS)),
+        ]
 
     def install(self, _):
         operator = read(
-            "github.com/prometheus-operator/prometheus-operator",
+            PROMETHEUS_OPERATOR,
             "bundle.yaml",
             "example/rbac/prometheus/prometheus-*.yaml",
         )
@@ -174,12 +131,33 @@ class Prometheus:
         expect(["kubectl", "get", "--raw", url], f'"deployment":"watched-{name}"')
 
 
-class CloudNativePg:
+class CloudNativePg(AddOn):
     """The primary's node dies while a client writes, and no committed row is lost."""
+
+    def images(self):
+        return [
+            Image(
+                "cloudnative-pg",
+                {"cloudnative-pg": Go(f"{CLOUDNATIVE_PG}/cmd/manager")},
+                script="""mkdir operator
+                for path in manager operator/manager_amd64 operator/manager_arm64; do
+                    ln opt/bin/cloudnative-pg $path
+                done""",
+            ),
+            Image(
+                "postgresql",
+                packages=("postgresql",),
+                left_out=("libllvm", "libz3", "locales"),
+                # Without LLVM, PostgreSQL interprets its queries.
+                script="""rm usr/lib/postgresql/*/lib/llvmjit.so
+                mkdir opt; ln -s /$(echo usr/lib/postgresql/*/bin) opt/postgresql""",
+                entrypoint=("env",),
+            ),
+        ]
 
     def install(self, _):
         apply(
-            read("github.com/cloudnative-pg/cloudnative-pg", "releases/cnpg-1.31.0.yaml"),
+            read(CLOUDNATIVE_PG, "releases/cnpg-1.31.0.yaml"),
             cloudnative_pg="cloudnative-pg",
         )
         apply(ours("postgresql"))

@@ -1,125 +1,180 @@
-"""Builds the add-ons from their Go modules, and packs them into images with Debian's programs."""
+"""Builds the add-ons from their Go modules, and packs them into images with Debian's programs.
+
+Each image has a common layer and one of its own. Layers are kept until their contents change.
+"""
 
 import hashlib
 import json
 import os
 import shutil
 import subprocess
+import tarfile
+import tempfile
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 
 import debian
+from sources import GO, source
 
-MODULE = Path(__file__).resolve().parent / "go"
-# go/go.mod has the versions.
-PROGRAMS = {
-    "cert-manager": "./cert-manager",
-    "coredns": "./coredns",
-    "metallb-controller": "go.universe.tf/metallb/controller",
-    "metallb-speaker": "go.universe.tf/metallb/speaker",
-    "cloudnative-pg": "github.com/cloudnative-pg/cloudnative-pg/cmd/manager",
-    "prometheus-operator": "github.com/prometheus-operator/prometheus-operator/cmd/operator",
-    "prometheus-config-reloader": "github.com/prometheus-operator/prometheus-operator/cmd/prometheus-config-reloader",
-}
-# These need older libraries, so each is built in its own module. The second is the engine of Argo CD 3.2.
-STATE_METRICS = "k8s.io/kube-state-metrics/v2@v2.20.0"
-ARGO = "github.com/argoproj/gitops-engine@v0.7.1-0.20251217140045-5baed5604d2d"
-PACKAGES = ["base-files", "bash", "bind9-dnsutils", "coreutils", "dash", "git", "nginx", "postgresql"]
-LEFT_OUT = ("libllvm", "libz3", "locales")
-# Where the manifests and the programs themselves expect them.
-LINKS = {
-    "manager": "cloudnative-pg",
-    "operator/manager_amd64": "cloudnative-pg",
-    "operator/manager_arm64": "cloudnative-pg",
-    "bin/prometheus-config-reloader": "prometheus-config-reloader",
-}
 ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine]
+# CloudNativePG reads PostgreSQL's version from the tag.
+TAG = "15"
+# Debian's wrappers for PostgreSQL in /usr/bin need Perl, so its own directory comes first.
+PATH = "/opt/bin:/opt/postgresql:/usr/sbin:/usr/bin"
 
 
-def source(module):
-    """The directory of a module. Inside ours, Go would add one with a version of its own to go.sum."""
-    about = subprocess.check_output(["go", "mod", "download", "-json", module], cwd="/" if "@" in module else MODULE)
-    return Path(json.loads(about)["Dir"])
+@dataclass(frozen=True)
+class Go:
+    """A main package. `module` is a directory with a go.mod, or NAME@VERSION."""
+
+    package: str
+    module: Path | str = GO
 
 
-def programs(directory):
-    print("==> building the add-ons (15 minutes on two cores the first time)", flush=True)
+@dataclass(frozen=True)
+class Image:
+    """The image localhost/NAME:15. Its entrypoint is the program NAME, unless it names another."""
+
+    name: str
+    # By their names in /opt/bin. `None` is a program on this machine's PATH.
+    programs: Mapping[str, Go | None] = field(default_factory=dict)
+    packages: tuple[str, ...] = ()
+    # Beginnings of the names of packages that are not needed, although others depend on them.
+    left_out: tuple[str, ...] = ()
+    # Files and directories of this machine, by their paths in the image.
+    files: Mapping[str, Path] = field(default_factory=dict)
+    # Symbolic links, and their targets.
+    links: Mapping[str, str] = field(default_factory=dict)
+    # A script that finishes the layer, in its root.
+    script: str = ""
+    entrypoint: tuple[str, ...] = ()
+    user: str = ""
+
+
+COMMON = Image(
+    "common",
+    packages=("base-files", "bash", "coreutils", "dash"),
+    files={"usr/bin/busybox": Path("/bin/busybox")},
+    script="""
+    printf '%s\\n' root:x:0:0::/root:/bin/sh postgres:x:26:26::/tmp:/bin/sh nobody:x:65534:65534::/:/bin/sh >etc/passwd
+    printf '%s\\n' root:x:0: postgres:x:26: nogroup:x:65534: >etc/group""",
+)
+# For the pods that the add-ons work on.
+ENV = Image("env", packages=("bind9-dnsutils", "git", "nginx"))
+
+
+def of_program(name: str, program: Go | None, user: str = "") -> Image:
+    return Image(name, {name: program}, user=user)
+
+
+def programs(directory: Path, wanted: Mapping[str, Go | None]) -> dict[str, Path]:
+    """Brings the programs in `directory` up to date, and returns their paths."""
+    directory.mkdir(parents=True, exist_ok=True)
+    for name, program in wanted.items():
+        if program:
+            compile_go(program, directory / name)
+        else:
+            found = shutil.which(name)
+            assert found, f"{name} is not on the PATH"
+            shutil.copy2(found, directory / name)
+    return {name: directory / name for name in wanted}
+
+
+def compile_go(program: Go, output: Path) -> None:
+    module = program.module if isinstance(program.module, Path) else source(program.module)
     # Skipping optimisation shortens the build.
-    build = [
-        "go",
-        "build",
-        "-mod=readonly",
-        "-trimpath",
-        "-buildvcs=false",
-        "-gcflags=all=-N -l -dwarf=false",
-        "-ldflags=-s -w",
-    ]
-    packages = [(name, MODULE, package) for name, package in PROGRAMS.items()]
-    packages += [("kube-state-metrics", source(STATE_METRICS), "."), ("argo", source(ARGO), "./agent")]
-
-    for name, module, package in packages:
-        subprocess.run(
-            [*build, "-o", directory / name, package], cwd=module, env={**os.environ, "CGO_ENABLED": "0"}, check=True
-        )
+    flags = ["-mod=readonly", "-trimpath", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w"]
+    # NVIDIA's programs need cgo. With one setting for all, Go compiles the libraries once.
+    environment = {**os.environ, "CGO_ENABLED": "1"}
+    command = ["go", "build", *flags, "-o", str(output), program.package]
+    # NVIDIA's headers cause pages of warnings.
+    done = subprocess.run(command, cwd=module, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, f"cannot build {output.name}:\n{done.stderr}"
 
 
-def images(cache):
-    """Returns an archive with the image localhost/NAME:15 for each program. They share their one layer.
+def archive(directory: Path, images: Iterable[Image], output: Path) -> None:
+    """Writes a Docker archive. `directory` keeps the programs and layers."""
+    common = layer(directory, COMMON)
+    files: dict[str, Path] = {}
+    manifest = []
 
-    CloudNativePG reads PostgreSQL's version from the tag.
-    """
-    built, root, archive = cache / "bin", cache / "root", cache / "images.tar"
-    programs(built)
-    # From conda-forge. Debian's Prometheus has no discovery for Kubernetes.
-    for name in ["traefik", "prometheus"]:
-        shutil.copy(shutil.which(name), built)
+    with tempfile.TemporaryDirectory() as scratch:
+        for image in images:
+            layers = [common, layer(directory, image)]
+            digests = [file.with_suffix(".sha256").read_text() for file in layers]
+            config = {
+                "architecture": ARCHITECTURE,
+                "os": "linux",
+                "config": {"Entrypoint": image.entrypoint or [image.name], "Env": [f"PATH={PATH}"], "User": image.user},
+                "rootfs": {"type": "layers", "diff_ids": [f"sha256:{digest}" for digest in digests]},
+            }
+            config_file = Path(scratch, f"{image.name}.json")
+            config_file.write_text(json.dumps(config))
 
-    recipe, stamp = (
-        repr([PACKAGES, LEFT_OUT, LINKS, {file.name: digest(file) for file in sorted(built.iterdir())}]),
-        cache / "recipe",
-    )
+            files |= {file.name: file for file in [config_file, *layers]}
+            tags = [f"localhost/{image.name}:{TAG}"]
+            manifest.append({"Config": config_file.name, "RepoTags": tags, "Layers": [file.name for file in layers]})
+
+        files["manifest.json"] = Path(scratch, "manifest.json")
+        files["manifest.json"].write_text(json.dumps(manifest))
+        with tarfile.open(output, "w") as tar:
+            for name, file in files.items():
+                tar.add(file, name)
+
+
+def layer(directory: Path, image: Image) -> Path:
+    built = programs(directory / "bin", image.programs)
+    output = directory / "layers" / f"{image.name}.tar"
+    stamp = output.with_suffix(".recipe")
+    recipe = repr([image, COMMON.packages, [build_id(file) for file in built.values()]])
     if stamp.exists() and stamp.read_text() == recipe:
-        return archive
+        return output
 
-    print("==> packing the images", flush=True)
-    for leftover in [root, root.with_suffix(".debs")]:
-        shutil.rmtree(leftover, ignore_errors=True)
-    debian.unpack({name for name in debian.closure(*PACKAGES) if not name.startswith(LEFT_OUT)}, root)
-    shutil.copytree(built, root / "opt/bin")
-    shutil.copy("/bin/busybox", root / "usr/bin")
-    for path, name in LINKS.items():
-        (root / path).parent.mkdir(exist_ok=True)
-        os.link(root / "opt/bin" / name, root / path)
-    (root / "etc/passwd").write_text(
-        "root:x:0:0::/root:/bin/sh\npostgres:x:26:26::/tmp:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n"
-    )
-    (root / "etc/group").write_text("root:x:0:\npostgres:x:26:\nnogroup:x:65534:\n")
+    print(f"==> packing the image {image.name}", flush=True)
+    output.parent.mkdir(exist_ok=True)
+    stamp.unlink(missing_ok=True)
+    with tempfile.TemporaryDirectory(dir=directory) as scratch:
+        root = Path(scratch, "root")
+        fill(root, image, built)
+        subprocess.run(["tar", "-C", root, "-cf", output, "."], check=True)
 
-    (postgres,) = root.glob("usr/lib/postgresql/*/bin")
-    # It needs LLVM, which is left out. Without it, PostgreSQL interprets its queries.
-    (postgres.parent / "lib/llvmjit.so").unlink()
-    # Debian's wrappers in /usr/bin need Perl.
-    path = f"PATH=/opt/bin:/{postgres.relative_to(root)}:/usr/sbin:/usr/bin"
-    subprocess.run(["tar", "-C", root, "-cf", "layer.tar", "."], cwd=cache, check=True)
-    shutil.rmtree(root)
-
-    rootfs, manifest = {"type": "layers", "diff_ids": [f"sha256:{digest(cache / 'layer.tar')}"]}, []
-    for name in [*(file.name for file in built.iterdir()), "env"]:
-        config = {
-            "architecture": ARCHITECTURE,
-            "os": "linux",
-            "config": {"Entrypoint": [name], "Env": [path]},
-            "rootfs": rootfs,
-        }
-        (cache / f"{name}.json").write_text(json.dumps(config))
-        manifest.append({"Config": f"{name}.json", "RepoTags": [f"localhost/{name}:15"], "Layers": ["layer.tar"]})
-    (cache / "manifest.json").write_text(json.dumps(manifest))
-
-    files = ["manifest.json", *(entry["Config"] for entry in manifest), "layer.tar"]
-    subprocess.run(["tar", "--remove-files", "-cf", archive, *files], cwd=cache, check=True)
+    with output.open("rb") as file:
+        output.with_suffix(".sha256").write_text(hashlib.file_digest(file, "sha256").hexdigest())
     stamp.write_text(recipe)
-    return archive
+    return output
 
 
-def digest(path):
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
+def fill(root: Path, image: Image, built: Mapping[str, Path]) -> None:
+    if image.packages:
+        present = set() if image is COMMON else common_packages()
+        missing = debian.closure(*image.packages) - present
+        debian.unpack({name for name in missing if not name.startswith(image.left_out)}, root)
+
+    for path, original in {**{f"opt/bin/{name}": file for name, file in built.items()}, **image.files}.items():
+        (root / path).parent.mkdir(parents=True, exist_ok=True)
+        if original.is_dir():
+            shutil.copytree(original, root / path)
+        else:
+            shutil.copy(original, root / path)
+            # Go's modules keep no modes.
+            (root / path).chmod(0o755)
+
+    for path, target in image.links.items():
+        (root / path).parent.mkdir(parents=True, exist_ok=True)
+        (root / path).symlink_to(target)
+
+    root.mkdir(exist_ok=True)
+    subprocess.run(["sh", "-ec", image.script], cwd=root, check=True)
+
+
+@cache
+def common_packages() -> set[str]:
+    return debian.closure(*COMMON.packages)
+
+
+def build_id(program: Path) -> str:
+    """It changes with a Go program's contents, and is quicker to get than a digest."""
+    found = subprocess.check_output(["go", "tool", "buildid", program], text=True)
+    return f"{found.strip()} {program.stat().st_size}"

@@ -8,10 +8,11 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
-from add_ons import ours
-from cluster import apply, expect, field
+from add_ons import COREDNS
+from cluster import AddOn, apply, expect, field
 from harness import kubectl
 from machine import ADDRESS
+from sources import ours
 
 BACKEND_PORT, NGINX_PORT = 18080, 18081
 # docs/reference/network.md lists them.
@@ -25,8 +26,11 @@ def assert_same(answers):
     print(f"{len(answers)} answers agree")
 
 
-class LikeCoreDns:
+class LikeCoreDns(AddOn):
     """The code of each answer, and its records without their order and lifetime."""
+
+    def images(self):
+        return [COREDNS]
 
     def install(self, _):
         apply(ours("names"))
@@ -110,7 +114,7 @@ class Echo(BaseHTTPRequestHandler):
         pass
 
 
-class LikeNginx:
+class LikeNginx(AddOn):
     """What the backend gets, and what the client gets back. nginx has ingress-nginx's settings for headers."""
 
     def install(self, _):

@@ -9,22 +9,46 @@ import re
 import subprocess
 import sys
 from collections import Counter
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 sys.path += [str(Path(__file__).resolve().parent.parent / name) for name in ["harness", "pods", "conformance"]]
 import build
 import machine
-from add_ons import Argo, CertManager, CloudNativePg, Prometheus, Replacements
-from cluster import CGROUPS, output, started
+from add_ons import Argo, CloudNativePg, Prometheus, Replacements
+from cert_manager import CertManager
+from cluster import CGROUPS, AddOn, output, started
 from harness import kubectl, remove_cgroup
 from originals import LikeCoreDns, LikeNginx
 
-# The number of nodes, the servers' flags, and what runs there. Debug builds may be slow to renew a Lease.
-CLUSTERS = [
-    (1, ["--disable=load-balancer,ingress,dns", "--node-grace=40"], [Replacements]),
-    (1, ["--node-grace=40"], [LikeCoreDns, LikeNginx, CertManager, Argo, Prometheus]),
-    (3, ["--node-grace=15"], [CloudNativePg]),
+
+@dataclass(frozen=True)
+class Setup:
+    """A cluster with three servers, and what runs there."""
+
+    start: Callable[..., AbstractContextManager[Any]]
+    nodes: int
+    server_flags: list[str]
+    kinds: list[type[AddOn]]
+
+    def add_ons(self, wanted: list[str]) -> list[AddOn]:
+        return [kind() for kind in self.kinds if kind.__name__ in wanted]
+
+    def archive(self, cache: Path) -> Path:
+        return cache / f"{self.kinds[0].__name__}.tar"
+
+
+# Debug builds may be slow to renew a Lease.
+PATIENT = "--node-grace=40"
+SETUPS = [
+    Setup(started, 1, ["--disable=load-balancer,ingress,dns", PATIENT], [Replacements]),
+    Setup(started, 1, [PATIENT], [LikeCoreDns, LikeNginx, CertManager, Argo, Prometheus]),
+    Setup(started, 3, ["--node-grace=15"], [CloudNativePg]),
 ]
+COLOUR = re.compile(r"\x1b\[[\d;]*m")
 ERROR = re.compile(r'^E\d{4} |level"?[=:]"?error|\bERR\b|\[ERROR\]', re.IGNORECASE)
 
 
@@ -32,35 +56,42 @@ def main():
     parser = argparse.ArgumentParser(prog="cargo xtask add-ons", description=__doc__.split(".")[0])
     parser.add_argument("--program", type=Path, required=True, help="test this build of kontiki")
     parser.add_argument("--cache", type=Path, required=True, help="keep the programs and images here")
-    names = [kind.__name__ for *_, kinds in CLUSTERS for kind in kinds]
+    names = [kind.__name__ for setup in SETUPS for kind in setup.kinds]
     parser.add_argument("--only", choices=names, action="append", default=[], help="repeatable")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
 
     program, cache = options.program.resolve(), options.cache.resolve()
+    wanted = options.only or names
+    setups = [setup for setup in SETUPS if setup.add_ons(wanted)]
     os.umask(0o022)
     if options.inside:
         machine.enter(options.inside)
-        return sum(run(program, cache / "images.tar", *cluster, options.only or names) for cluster in CLUSTERS)
+        os.environ["PATH"] = f"{cache / 'bin'}:{os.environ['PATH']}"
+        return sum(run(program, cache, setup, wanted) for setup in setups)
 
-    build.images(cache)
+    cache.mkdir(parents=True, exist_ok=True)
     (cache / CGROUPS).write_text("")
     arguments = [f"--program={program}", f"--cache={cache}", *(f"--only={name}" for name in options.only)]
     try:
+        print("==> building the add-ons (half an hour on two cores the first time)", flush=True)
+        for setup in setups:
+            images = [image for add_on in setup.add_ons(wanted) for image in add_on.images()]
+            build.archive(cache, [build.ENV, *images], setup.archive(cache))
+
         with machine.isolated(__file__, *arguments, "--inside"):
             return 0
     finally:
+        for setup in setups:
+            setup.archive(cache).unlink(missing_ok=True)
         for name in (cache / CGROUPS).read_text().split():
             remove_cgroup(name)
 
 
-def run(program, archive, nodes, flags, kinds, wanted):
+def run(program: Path, cache: Path, setup: Setup, wanted: list[str]) -> int:
     """Returns the number of failures."""
-    add_ons = [kind() for kind in kinds if kind.__name__ in wanted]
-    if not add_ons:
-        return 0
-
-    with started(program, archive, nodes, *flags) as cluster:
+    add_ons = setup.add_ons(wanted)
+    with setup.start(program, setup.archive(cache), setup.nodes, setup.server_flags) as cluster:
         working = [add_on for add_on in add_ons if passes(add_on.install, cluster)]
         working = [add_on for add_on in working if passes(add_on.work, cluster, "before")]
         cluster.change_leader()
@@ -84,7 +115,7 @@ def passes(step, cluster, *arguments):
 def print_errors():
     pods = kubectl("get", "pods", "--all-namespaces", "--no-headers")
     for namespace, pod, *_ in map(str.split, pods.splitlines()):
-        log = output("kubectl", "logs", f"--namespace={namespace}", pod, "--all-containers")
+        log = COLOUR.sub("", output("kubectl", "logs", f"--namespace={namespace}", pod, "--all-containers"))
         errors = Counter(re.sub(r"\d+", "0", line)[:400] for line in log.splitlines() if ERROR.search(line))
         for line, count in errors.most_common():
             print(f"{pod}, {count} times: {line}", flush=True)

@@ -3,7 +3,6 @@ module add-ons
 go 1.26.6
 
 require (
-	github.com/cert-manager/cert-manager v1.21.3
 	github.com/cloudnative-pg/cloudnative-pg v1.31.0
 	github.com/coredns/coredns v1.15.0
 	github.com/prometheus-operator/prometheus-operator v0.94.2

@@ -5,7 +5,7 @@ spec:
   nodeName: NODE
   containers:
   - name: writer
-    image: localhost/env:15
+    image: localhost/postgresql:15
     env:
     - {name: PGHOST, value: db-rw}
     - {name: PGUSER, value: app}
