@@ -21,6 +21,7 @@ import machine
 from add_ons import Argo, CloudNativePg, Prometheus, Replacements
 from cert_manager import CertManager
 from cluster import CGROUPS, AddOn, output, started
+from flux import Flux
 from harness import kubectl, remove_cgroup
 from kyverno import Kyverno
 from originals import LikeCoreDns, LikeNginx
@@ -48,7 +49,7 @@ SETUPS = [
     Setup(started, 1, ["--disable=load-balancer,ingress,dns", PATIENT], [Replacements]),
     Setup(started, 1, [PATIENT], [LikeCoreDns, LikeNginx, CertManager, Argo, Prometheus]),
     Setup(started, 3, ["--node-grace=15"], [CloudNativePg]),
-    Setup(started, 1, [PATIENT], [Kyverno]),
+    Setup(started, 1, [PATIENT], [Kyverno, Flux]),
 ]
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
 ERROR = re.compile(r'^E\d{4} |level"?[=:]"?error|\bERR\b|\[ERROR\]', re.IGNORECASE)
