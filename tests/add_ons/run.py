@@ -18,6 +18,7 @@ from typing import Any
 sys.path += [str(Path(__file__).resolve().parent.parent / name) for name in ["harness", "pods", "conformance"]]
 import build
 import machine
+import separate
 from add_ons import Argo, CloudNativePg, Prometheus, Replacements
 from cert_manager import CertManager
 from cluster import CGROUPS, AddOn, output, started
@@ -25,6 +26,7 @@ from flux import Flux
 from harness import kubectl, remove_cgroup
 from kyverno import Kyverno
 from originals import LikeCoreDns, LikeNginx
+from velero import Velero
 
 
 @dataclass(frozen=True)
@@ -50,6 +52,7 @@ SETUPS = [
     Setup(started, 1, [PATIENT], [LikeCoreDns, LikeNginx, CertManager, Argo, Prometheus]),
     Setup(started, 3, ["--node-grace=15"], [CloudNativePg]),
     Setup(started, 1, [PATIENT], [Kyverno, Flux]),
+    Setup(separate.started, 2, [PATIENT], [Velero]),
 ]
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
 ERROR = re.compile(r'^E\d{4} |level"?[=:]"?error|\bERR\b|\[ERROR\]', re.IGNORECASE)

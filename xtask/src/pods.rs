@@ -37,6 +37,7 @@ pub fn test_add_ons(rest: &[String]) -> Result<(), Failure> {
         pinned::from_conda_forge(pinned::HELM, "helm")?,
         pinned::from_conda_forge(pinned::PROMETHEUS, "prometheus")?,
         pinned::from_conda_forge(pinned::TRAEFIK, "traefik")?,
+        pinned::from_conda_forge("seaweedfs", "weed")?,
     ];
     let mut command = script("add_ons/run.py", &tools, rest)?;
     run(command.arg("--cache").arg(cache().join("suites/add-ons")))
