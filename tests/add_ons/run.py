@@ -25,6 +25,7 @@ from cluster import CGROUPS, AddOn, output, started
 from flux import Flux
 from harness import kubectl, remove_cgroup
 from kyverno import Kyverno
+from nvidia import Nvidia
 from originals import LikeCoreDns, LikeNginx
 from velero import Velero
 
@@ -52,7 +53,7 @@ SETUPS = [
     Setup(started, 1, [PATIENT], [LikeCoreDns, LikeNginx, CertManager, Argo, Prometheus]),
     Setup(started, 3, ["--node-grace=15"], [CloudNativePg]),
     Setup(started, 1, [PATIENT], [Kyverno, Flux]),
-    Setup(separate.started, 2, [PATIENT], [Velero]),
+    Setup(separate.started, 2, [PATIENT], [Velero, Nvidia]),
 ]
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
 ERROR = re.compile(r'^E\d{4} |level"?[=:]"?error|\bERR\b|\[ERROR\]', re.IGNORECASE)

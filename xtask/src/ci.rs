@@ -37,12 +37,14 @@ const PYTHON_SCRIPTS: &[&str] = &[
     "tests/soak",
     "tests/web_view",
 ];
-const SHELL_SCRIPTS: [&str; 9] = [
+const SHELL_SCRIPTS: [&str; 11] = [
     "install.sh",
     "xtask/packaging/deb/postinst",
     "xtask/packaging/deb/postrm",
     "xtask/packaging/deb/prerm",
     "xtask/src/dist/apparmor.sh",
+    "tests/add_ons/boot.sh",
+    "tests/add_ons/nvidia-driver/install.sh",
     "tests/pods/probe.sh",
     "xtask/src/dist/try-tarball.sh",
     "xtask/src/systemd.sh",
