@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ import machine
 import separate
 from add_ons import Argo, CloudNativePg, Prometheus, Replacements
 from cert_manager import CertManager
+from cilium import Cilium
 from cluster import CGROUPS, AddOn, output, started
 from flux import Flux
 from harness import kubectl, remove_cgroup
@@ -54,6 +56,7 @@ SETUPS = [
     Setup(started, 3, ["--node-grace=15"], [CloudNativePg]),
     Setup(started, 1, [PATIENT], [Kyverno, Flux]),
     Setup(separate.started, 2, [PATIENT], [Velero, Nvidia]),
+    Setup(partial(separate.started, network="cni"), 2, ["--disable=network-policy", PATIENT], [Cilium]),
 ]
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
 ERROR = re.compile(r'^E\d{4} |level"?[=:]"?error|\bERR\b|\[ERROR\]', re.IGNORECASE)
