@@ -27,6 +27,7 @@ from cluster import CGROUPS, AddOn, output, started
 from flux import Flux
 from harness import kubectl, remove_cgroup
 from kyverno import Kyverno
+from multus import Multus
 from nvidia import Nvidia
 from originals import LikeCoreDns, LikeNginx
 from velero import Velero
@@ -56,7 +57,7 @@ SETUPS = [
     Setup(started, 3, ["--node-grace=15"], [CloudNativePg]),
     Setup(started, 1, [PATIENT], [Kyverno, Flux]),
     Setup(separate.started, 2, [PATIENT], [Velero, Nvidia]),
-    Setup(partial(separate.started, network="cni"), 2, ["--disable=network-policy", PATIENT], [Cilium]),
+    Setup(partial(separate.started, network="cni"), 2, ["--disable=network-policy", PATIENT], [Cilium, Multus]),
 ]
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
 ERROR = re.compile(r'^E\d{4} |level"?[=:]"?error|\bERR\b|\[ERROR\]', re.IGNORECASE)
@@ -73,6 +74,8 @@ def main():
 
     program, cache = options.program.resolve(), options.cache.resolve()
     wanted = options.only or names
+    # Multus needs a network to add to.
+    wanted += ["Cilium"] if "Multus" in wanted else []
     setups = [setup for setup in SETUPS if setup.add_ons(wanted)]
     os.umask(0o022)
     if options.inside:
