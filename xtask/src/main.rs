@@ -86,8 +86,8 @@ cargo xtask <command>
   identity-test [--minutes M | --seed N]  compare generated certificates with Go, and generated signing requests with
                    Kubernetes, for an hour (needs Go and micromamba)
   program-test     run PostgreSQL, systemd, buildah, OpenVPN, strace, the node exporter and rsyslog in pods
-  add-ons [--only NAME]  run cert-manager, Argo CD's engine, the Prometheus operator, MetalLB, Traefik, CoreDNS and
-                   CloudNativePG; compare DNS with CoreDNS and Ingresses with nginx (needs Go and micromamba)
+  add-ons [--only NAME]  run cert-manager, Kyverno, Flux, Velero, Cilium and the other add-ons of
+                   docs/guide/add-ons.md; compare DNS with CoreDNS and Ingresses with nginx (needs Go and micromamba)
   kubelet-test     follow docs/guide/kubelet.md with a stock kubelet, kube-proxy and containerd (needs Go and micromamba)
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
