@@ -40,6 +40,8 @@ pub(super) struct Link {
     failed_path_tests: u32,
     /// The latest verdict of `congestion`.
     pub(super) is_congested: bool,
+    /// Whether the member's own latest probe has named a member that it does not reach.
+    pub(super) has_complained: bool,
 
     // From its answers.
     unreached: Option<BTreeSet<MemberId>>,
@@ -106,12 +108,14 @@ impl Link {
         3 * self.base.unwrap_or(PEER_ROUND_TRIP_MAX) + CONGESTION_DELAY
     }
 
-    /// Whether the round trip is known, and the last probe was answered without a delay.
-    pub(super) fn is_prompt(&self) -> bool {
+    /// Whether the round trip is known, the last probe was answered without a delay, and the member
+    /// reports no trouble.
+    pub(super) fn is_sound(&self) -> bool {
         self.answers >= SAMPLES as u64
             && self.unanswered_since.is_none()
             && self.latest() <= self.delay_max()
             && !self.is_disk_stalled
+            && !self.has_complained
     }
 
     pub(super) fn time_limit(&self) -> Duration {

@@ -119,7 +119,13 @@ impl Probes {
     }
 
     pub(super) fn answer(&self, from: MemberId, probe: &[u8]) -> Bytes {
-        self.receive(from, report::decode(probe));
+        let report = report::decode(probe);
+        // Probes on the data lanes carry no report.
+        if let Some(unreached) = &report.unreached {
+            self.replica.links.to(from).has_complained = !unreached.is_empty();
+        }
+
+        self.receive(from, report);
         self.report_to(from)
     }
 
@@ -144,7 +150,7 @@ impl Probes {
         let is_sound = |member: &MemberId| {
             let control = self.replica.client(*member, Lane::Control);
             control.is_some_and(|control| control.is_connected())
-                && self.replica.links.to(*member).is_prompt()
+                && self.replica.links.to(*member).is_sound()
         };
         let is_calm = running.checks.is_empty()
             && self.connected.borrow().is_some()
