@@ -183,6 +183,9 @@ fn a_renewal_that_waits_for_a_revoke_holds_up_only_the_answers_behind_it() {
     check_on(
         without_checkpoints(),
         async |_, [leader, followers @ ..]| {
+            // The leader syncs the grants first, and so announces them. A follower must assume that
+            // it has committed the first entry that is announced to it, which must not be the revoke.
+            hang_disks(&followers, MOMENT / 10);
             let others = join(
                 grant(&leader, OTHER_LEASE, 3),
                 grant(&leader, LAST_LEASE, 3),
