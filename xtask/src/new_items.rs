@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use self::declarations::{Declaration, declarations, words};
 use self::tree::{Package, Source};
-use crate::process::{Failure, is_ci, step};
+use crate::process::{Failure, step};
 use crate::release::LATEST;
 
 /// A library that has this exports next to nothing, and writes `pub` for `pub(crate)`.
@@ -32,13 +32,10 @@ struct Identity<'a> {
 
 pub fn check() -> Result<(), Failure> {
     step("new public items");
-    let released = match tree::public_lines(LATEST.commit) {
-        Ok(released) => released,
-        Err(failure) if is_ci() => return Err(failure),
-        Err(_) => {
-            step("skipped new public items: this clone lacks the latest release");
-            return Ok(());
-        }
+    // A shallow clone, or a source archive, must still pass the other lints.
+    let Ok(released) = tree::public_lines(LATEST.commit) else {
+        step("skipped new public items: this clone lacks the latest release");
+        return Ok(());
     };
 
     let needless = needless(&tree::packages()?, &tree::sources()?, &released);
