@@ -214,22 +214,19 @@ impl WatchCache {
         // The list already contains events up to this revision.
         let listed = self.revision();
         let mut pending = Vec::new();
-        // On older etcd a progress response may overtake earlier events. The first response
-        // therefore only proves that they have been sent; a second one, requested after it, arrives
-        // behind them.
-        let mut progress_requests = 0_u32;
+        let mut progress = Progress::NotRequested;
 
         loop {
             let batch = tokio::select! {
-                () = self.progress_wanted.notified(), if progress_requests == 0 => {
+                () = self.progress_wanted.notified(), if progress == Progress::NotRequested => {
                     watch.request_progress();
-                    progress_requests = 1;
+                    progress = Progress::Requested;
                     continue;
                 }
                 batch = watch.next() => batch,
-                () = tokio::time::sleep(Duration::from_secs(1)), if progress_requests > 0 => {
+                () = tokio::time::sleep(Duration::from_secs(1)), if progress != Progress::NotRequested => {
                     // A store that ignores progress requests only sends periodic notifications.
-                    progress_requests = 0;
+                    progress = Progress::NotRequested;
                     continue;
                 }
             };
@@ -259,8 +256,13 @@ impl WatchCache {
             let Some(complete_to) = batch.complete_to else {
                 continue;
             };
-            if batch.is_progress && confirm(&watch, &mut progress_requests) {
-                continue;
+            if batch.is_progress {
+                if progress == Progress::Requested {
+                    watch.request_progress();
+                    progress = Progress::RequestedAgain;
+                    continue;
+                }
+                progress = Progress::NotRequested;
             }
 
             let mut updates = Vec::new();
@@ -282,9 +284,10 @@ impl WatchCache {
         Ok(Some(Update {
             key: String::from_utf8_lossy(&kv.key)[prefix.len()..].into(),
             revision: kv.mod_revision,
-            current: match is_deleted {
-                true => Ok(None),
-                false => self.entry(kv).await?.map(Some),
+            current: if is_deleted {
+                Ok(None)
+            } else {
+                self.entry(kv).await?.map(Some)
             },
         }))
     }
@@ -317,17 +320,13 @@ impl WatchCache {
     }
 }
 
-/// Whether to request a second progress notification before trusting the first.
-fn confirm(watch: &StoreWatch, progress_requests: &mut u32) -> bool {
-    match *progress_requests {
-        1 => {
-            watch.request_progress();
-            *progress_requests = 2;
-            true
-        }
-        _ => {
-            *progress_requests = 0;
-            false
-        }
-    }
+/// How far a request for the store's progress has got.
+///
+/// On older etcd, a progress response may overtake earlier events. The first response therefore
+/// only proves that they have been sent. A second one, requested after it, arrives behind them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    NotRequested,
+    Requested,
+    RequestedAgain,
 }
