@@ -22,14 +22,16 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::net;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// While all servers are healthy, their list is read in one round of this many.
-const LIST_ROUNDS: u64 = 5;
+/// Added to that interval while no client is connected and all servers are healthy.
+const IDLE_PAUSE: Duration = Duration::from_secs(4);
+/// Interval at which the list of servers is read while all are healthy.
+const LIST_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of a health check, and of connecting to a server.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections to a server are closed once it has been unhealthy for this long, if another one is
@@ -45,12 +47,15 @@ pub struct Failover {
     /// `host:port` of the servers in the kubeconfig, which are never forgotten.
     configured: Vec<String>,
     servers: RefCell<Vec<Rc<Server>>>,
+    has_clients: watch::Sender<bool>,
 }
 
 struct Server {
     address: String,
     client: kube::Client,
     unhealthy_since: Cell<Option<Instant>>,
+    /// Sends the connections that this server has not answered yet to the next server.
+    reroute: Notify,
     disconnect: Notify,
 }
 
@@ -84,6 +89,7 @@ impl Failover {
             config,
             configured,
             servers: RefCell::new(servers),
+            has_clients: watch::Sender::new(false),
         })
     }
 
@@ -99,6 +105,7 @@ impl Failover {
     async fn accept(&self) {
         let mut connections = FuturesUnordered::new();
         loop {
+            self.has_clients.send_replace(!connections.is_empty());
             tokio::select! {
                 accepted = self.listener.accept() => match accepted {
                     Ok((client, _)) => connections.push(self.forward(client)),
@@ -127,7 +134,7 @@ impl Failover {
             };
             let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
             tokio::select! {
-                relayed = relay(&mut client, &mut upstream, &mut hello) => if relayed.is_ok() { return },
+                relayed = relay(&mut client, &mut upstream, &mut hello, &server.reroute) => if relayed.is_ok() { return },
                 () = server.disconnect.notified() => return,
             }
         }
@@ -135,23 +142,32 @@ impl Failover {
     }
 
     async fn check_servers(&self) {
-        for round in 0_u64.. {
+        let mut listed_at: Option<Instant> = None;
+        loop {
             let servers = self.servers.borrow().clone();
             join_all(servers.iter().map(|server| server.check())).await;
-            if let Some(healthy) = servers.iter().find(|server| server.is_healthy()) {
-                servers
-                    .iter()
-                    .filter(|server| server.is_lost())
-                    .for_each(|server| server.disconnect.notify_waiters());
+            let (healthy, unhealthy): (Vec<_>, Vec<_>) =
+                servers.iter().partition(|server| server.is_healthy());
 
-                let is_list_due = round.is_multiple_of(LIST_ROUNDS)
-                    || servers.iter().any(|server| !server.is_healthy());
-                // Credentials that may not read the list leave only the configured servers.
-                if is_list_due && let Ok(listed) = healthy.listed_servers().await {
-                    self.follow(&listed);
+            if let Some(healthy) = healthy.first() {
+                unhealthy.iter().for_each(|server| server.drain());
+
+                let is_list_due = listed_at.is_none_or(|at| at.elapsed() >= LIST_INTERVAL);
+                if is_list_due || !unhealthy.is_empty() {
+                    listed_at = Some(Instant::now());
+                    // Credentials that may not read the list leave only the configured servers.
+                    if let Ok(listed) = healthy.listed_servers().await {
+                        self.follow(&listed);
+                    }
                 }
             }
+
             sleep(CHECK_INTERVAL).await;
+            if unhealthy.is_empty() {
+                // Each check wakes all servers, and is most of what an idle one does.
+                let mut has_clients = self.has_clients.subscribe();
+                let _ = timeout(IDLE_PAUSE, has_clients.wait_for(|has| *has)).await;
+            }
         }
     }
 
@@ -173,12 +189,14 @@ impl Failover {
     }
 }
 
-/// Copies data until the connection ends. Fails only if the server closes it before sending
-/// anything, as a dying one does. `hello` then has what the client has sent, for the next server.
+/// Copies data until the connection ends. Fails only before the server has sent anything: if it
+/// closes the connection, as a dying one does, or on `reroute`. `hello` then has what the client
+/// has sent, for the next server.
 async fn relay(
     client: &mut TcpStream,
     upstream: &mut TcpStream,
     hello: &mut Vec<u8>,
+    reroute: &Notify,
 ) -> io::Result<()> {
     let mut sent = 0;
     let mut first_byte = [0];
@@ -190,6 +208,7 @@ async fn relay(
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                 _ => break,
             },
+            () = reroute.notified() => return Err(io::ErrorKind::TimedOut.into()),
             read = client.read_buf(hello), if sent < HELLO_BYTES_MAX => if !matches!(read, Ok(1..)) { return Ok(()) },
         }
     }
@@ -208,6 +227,7 @@ impl Server {
             address: address.to_owned(),
             client,
             unhealthy_since: Cell::new(None),
+            reroute: Notify::new(),
             disconnect: Notify::new(),
         }))
     }
@@ -220,6 +240,14 @@ impl Server {
         self.unhealthy_since
             .get()
             .is_some_and(|since| since.elapsed() >= UNHEALTHY_MAX)
+    }
+
+    /// Moves clients away from this unhealthy server. The caller knows a healthy one.
+    fn drain(&self) {
+        self.reroute.notify_waiters();
+        if self.is_lost() {
+            self.disconnect.notify_waiters();
+        }
     }
 
     async fn check(&self) {
@@ -309,21 +337,59 @@ mod tests {
         )
     }
 
+    /// Relays `hello` to a server that answers, and checks that each side gets the other's byte.
+    async fn assert_next_server_serves(
+        mut user: TcpStream,
+        mut client: TcpStream,
+        mut hello: Vec<u8>,
+    ) {
+        let (mut upstream, mut server) = pair().await;
+        let never = Notify::new();
+
+        let (relayed, ()) = tokio::join!(
+            relay(&mut client, &mut upstream, &mut hello, &never),
+            async move {
+                assert_eq!(server.read_u8().await.unwrap(), 1);
+                server.write_u8(2).await.unwrap();
+                assert_eq!(user.read_u8().await.unwrap(), 2);
+            }
+        );
+
+        relayed.unwrap();
+    }
+
     #[tokio::test]
     async fn the_next_server_gets_what_a_dying_one_has_swallowed() {
-        let ((mut user, mut client), (mut first, mut dying), (mut second, mut alive)) =
-            tokio::join!(pair(), pair(), pair());
+        let ((mut user, mut client), (mut upstream, mut dying)) = tokio::join!(pair(), pair());
         let mut hello = Vec::new();
+        let never = Notify::new();
         user.write_u8(1).await.unwrap();
-        let (relayed, _) = tokio::join!(relay(&mut client, &mut first, &mut hello), async move {
-            dying.read_u8().await
-        });
-        relayed.unwrap_err();
-        let (relayed, ()) = tokio::join!(relay(&mut client, &mut second, &mut hello), async move {
-            assert_eq!(alive.read_u8().await.unwrap(), 1);
-            alive.write_u8(2).await.unwrap();
-            assert_eq!(user.read_u8().await.unwrap(), 2);
-        });
-        relayed.unwrap();
+
+        let (relayed, _) = tokio::join!(
+            relay(&mut client, &mut upstream, &mut hello, &never),
+            async move { dying.read_u8().await }
+        );
+
+        assert_eq!(relayed.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+        assert_next_server_serves(user, client, hello).await;
+    }
+
+    #[tokio::test]
+    async fn a_client_of_a_frozen_server_moves_on_once_that_is_found_unhealthy() {
+        let ((mut user, mut client), (mut upstream, mut frozen)) = tokio::join!(pair(), pair());
+        let mut hello = Vec::new();
+        let reroute = Notify::new();
+        user.write_u8(1).await.unwrap();
+
+        let (relayed, ()) = tokio::join!(
+            relay(&mut client, &mut upstream, &mut hello, &reroute),
+            async {
+                frozen.read_u8().await.unwrap();
+                reroute.notify_waiters();
+            }
+        );
+
+        assert_eq!(relayed.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_next_server_serves(user, client, hello).await;
     }
 }
