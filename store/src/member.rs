@@ -64,6 +64,7 @@ mod raft_config;
 mod read_index;
 mod rebuild;
 mod recovery;
+mod refusal;
 mod removal;
 mod replica;
 mod report;

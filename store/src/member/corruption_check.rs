@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::alarms::Quarantine;
 use super::read_index::Reads;
+use super::refusal::{Handled, Refusal};
 use super::replica::Replica;
 use crate::error::StoreError;
 use crate::ids::{MemberId, Revision};
@@ -185,9 +186,9 @@ impl CorruptionCheck {
     }
 
     /// Waits until this member has applied up to `point`, and returns its hash.
-    pub(super) async fn digest(&self, point: HashPoint) -> Result<u32, String> {
+    pub(super) async fn digest(&self, point: HashPoint) -> Result<u32, Refusal> {
         if self.quarantine.is_raised() {
-            return Err("the member is being rebuilt".to_owned());
+            return Err(Refusal::Quarantined);
         }
 
         let mut progress = self.replica.progress.clone();
@@ -198,26 +199,26 @@ impl CorruptionCheck {
         let reached = progress.wait_for(|_| has_reached(&reader));
         timeout(DIGEST_TIMEOUT, reached)
             .await
-            .map_err(|_| "the member lags behind".to_owned())?
-            .map_err(|_| "stopping".to_owned())?;
+            .map_err(|_| Refusal::Lagging)?
+            .map_err(|_| Refusal::Stopped)?;
 
         let reader = self.replica.reader.clone();
         let digest = blocking(move || {
             let mut breaks = Breaks::new(DIGEST_REST_FACTOR);
             reader.hash_kv_resting(Revision(point.revision), &mut || breaks.rest())
         });
-        let digest = digest.await.map_err(|error| error.to_string())?;
+        let digest = digest.await?;
 
         // Hashes above different compaction floors cover different revisions.
         if digest.compact_revision == point.floor {
             Ok(digest.hash)
         } else {
-            Err("the member has compacted further".to_owned())
+            Err(Refusal::Compacted)
         }
     }
 
-    pub(super) async fn handle_hash_kv(&self, body: Bytes) -> Result<Bytes, String> {
-        let point = decode(body).ok_or("the body has sixteen bytes")?;
+    pub(super) async fn handle_hash_kv(&self, body: Bytes) -> Handled {
+        let point = decode(body).ok_or(Refusal::Malformed("the body has sixteen bytes"))?;
         let digest = self.digest(point).await?;
         Ok(Bytes::copy_from_slice(&digest.to_le_bytes()))
     }

@@ -7,6 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::TimeToLive;
+use super::refusal::Refusal;
 use crate::consensus::read_quorum::Testimony;
 use crate::ids::LeaseId;
 
@@ -44,8 +45,10 @@ pub(super) fn encode_id(lease: LeaseId) -> Bytes {
     Bytes::copy_from_slice(&lease.0.to_le_bytes())
 }
 
-pub(super) fn decode_id(body: &[u8]) -> Result<LeaseId, String> {
-    let number = body.try_into().map_err(|_| "the body has eight bytes")?;
+pub(super) fn decode_id(body: &[u8]) -> Result<LeaseId, Refusal> {
+    let number = body
+        .try_into()
+        .map_err(|_| Refusal::Malformed("the body has eight bytes"))?;
     Ok(LeaseId(i64::from_le_bytes(number)))
 }
 

@@ -18,6 +18,7 @@ use super::leadership::Contact;
 use super::lease_wire::{self, Lease, Renewals};
 use super::propose::Proposer;
 use super::read_index::Reads;
+use super::refusal::Handled;
 use super::replica::Replica;
 use crate::codec;
 use crate::command::{Command, LeaseCheckpoint};
@@ -27,7 +28,7 @@ use crate::error::StoreError;
 use crate::ids::{LeaseId, MemberId, Term};
 use crate::io::time::{sleep_until, timeout};
 use crate::limits::{LEASE_CHECKPOINT_BATCH, READ_INDEX_TIMEOUT};
-use crate::transport::{Answer, Kind};
+use crate::transport::Kind;
 
 pub(super) struct Leases {
     replica: Arc<Replica>,
@@ -61,10 +62,10 @@ impl Leases {
     }
 
     /// Answers another member's `Renewals`, `KeepAlive` or `TimeToLive`.
-    pub(super) async fn handle_call(&self, member: MemberId, kind: Kind, body: Bytes) -> Answer {
+    pub(super) async fn handle_call(&self, member: MemberId, kind: Kind, body: Bytes) -> Handled {
         let answers = match kind {
             Kind::Renewals => {
-                let call: Renewals = codec::decode(&body).map_err(|error| error.to_string())?;
+                let call: Renewals = codec::decode(&body)?;
                 let leases: Vec<LeaseId> = call.leases.into_iter().map(LeaseId).collect();
                 let witness = call.testimony.map(|testimony| testimony.of(member));
                 self.renew(&leases, witness).await

@@ -22,6 +22,7 @@ use bytes::Bytes;
 
 use super::member_list::load_peers;
 use super::peer_service::Standing;
+use super::refusal::Refusal;
 use super::replica::Replica;
 use super::serving::Serving;
 use super::{MemberConfig, StartError};
@@ -174,7 +175,7 @@ impl LostLog {
     }
 
     /// Decides whether an unconfirmed member may handle a message of Raft.
-    pub(super) async fn screen(&self, from: MemberId, kind: Kind) -> Result<(), String> {
+    pub(super) async fn screen(&self, from: MemberId, kind: Kind) -> Result<(), Refusal> {
         // One that has joined after these flags were written has no known address.
         let only = self
             .replica
@@ -183,16 +184,12 @@ impl LostLog {
             .contains_key(&from)
             .then_some(from);
         if self.exit_if_known(only).await.is_none() {
-            return Err(
-                "this member has a new log, and cannot ask the caller about its past".to_owned(),
-            );
+            return Err(Refusal::UnconfirmedLog);
         }
 
         // A candidate's word confirms nothing, since it may have lost its log too.
         if !matches!(kind, Kind::Vote | Kind::PreVote) {
-            self.confirm_log()
-                .await
-                .map_err(|error| error.to_string())?;
+            self.confirm_log().await?;
         }
         Ok(())
     }

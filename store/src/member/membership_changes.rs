@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
 
 use super::propose::Proposer;
 use super::raft_config::{Reconfiguration, configuration};
+use super::refusal::{Handled, Refusal};
 use super::replica::{Replica, until};
 use crate::cluster::raft_config::Configuration;
 use crate::cluster::reconfig_check::{self, ConfChange};
@@ -210,9 +210,11 @@ impl MembershipChanges {
         }
     }
 
-    pub(super) fn handle_may_change(&self, body: &[u8]) -> Result<Bytes, String> {
-        let (change, strict) = codec::decode(body).map_err(|error| error.to_string())?;
-        let verdict = self.check_change(change, strict).ok_or("not the leader")?;
+    pub(super) fn handle_may_change(&self, body: &[u8]) -> Handled {
+        let (change, strict) = codec::decode(body)?;
+        let verdict = self
+            .check_change(change, strict)
+            .ok_or(Refusal::NotLeader)?;
         Ok(wire::encode_reply(
             &verdict.map(|()| Response::MemberChanged),
         ))

@@ -13,16 +13,15 @@ use bytes::Bytes;
 use super::copies::Copies;
 use super::member_list;
 use super::membership_changes::MembershipChanges;
+use super::refusal::{Handled, Refusal};
 use super::replica::Replica;
 use super::report::Incarnation;
 use crate::error::StoreError;
 use crate::ids::MemberId;
 use crate::limits::MOVE_ANNOUNCE_INTERVAL;
+use crate::transport::Kind;
 use crate::transport::client::call_url_with;
-use crate::transport::{Answer, Kind, PeerError};
 use crate::{cluster, codec};
-
-const HELD: &str = "this member still answers at its old address";
 
 pub(super) struct Moves {
     replica: Arc<Replica>,
@@ -137,17 +136,17 @@ impl Moves {
         let answers = futures::future::join_all(targets.iter().map(String::as_str).map(call)).await;
 
         // Just after its start, a copy still takes its original's leader for its own.
-        let is_held = answers.contains(&Err(PeerError::Refused(HELD.to_owned())));
+        let is_held = answers.contains(&Err(Refusal::Held.as_received()));
         let leads = self.replica.leader().is_some_and(|leader| leader.is_self);
         leads || (!is_held && answers.iter().any(Result::is_ok))
     }
 
-    pub(super) fn handle_move(&self, member: MemberId, body: &[u8]) -> Answer {
-        let urls: Vec<String> = codec::decode(body).map_err(|error| error.to_string())?;
-        let urls = cluster::peer_urls(&urls).map_err(|error| error.to_string())?;
+    pub(super) fn handle_move(&self, member: MemberId, body: &[u8]) -> Handled {
+        let urls: Vec<String> = codec::decode(body)?;
+        let urls = cluster::peer_urls(&urls)?;
         let listed = self.listed_urls(member);
         if listed.is_empty() || member == self.replica.config.id {
-            return Err("not another member of this cluster".to_owned());
+            return Err(Refusal::NotPeer);
         }
 
         // Release 0.3.0 sends no incarnation.
@@ -155,7 +154,7 @@ impl Moves {
         if let Some(holder) = self.copies.holder_of(member)
             && caller.is_none_or(|(_, incarnation)| incarnation != holder.incarnation)
         {
-            return Err(HELD.to_owned());
+            return Err(Refusal::Held);
         }
 
         if self.replica.clients.follow_move(member, &urls) && listed != urls {

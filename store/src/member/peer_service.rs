@@ -1,6 +1,5 @@
 //! Handles calls from other members.
 
-use std::fmt::Display;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -9,6 +8,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::parts::Parts;
+use super::refusal::{Handled, Refusal, to_answer};
 use super::replica::Replica;
 use super::{member_list, report};
 use crate::codec;
@@ -37,7 +37,7 @@ impl Service for PeerService {
         deferred: Deferred,
     ) -> BoxFuture<'static, Option<Answer>> {
         let Some(parts) = self.0.upgrade() else {
-            return futures::future::ready(Some(Err("stopped".to_owned()))).boxed();
+            return at_once(Some(Err(Refusal::Stopped)));
         };
 
         let is_admitted = || !parts.lost_log.is_unconfirmed() && parts.rollback.admits(from);
@@ -48,7 +48,7 @@ impl Service for PeerService {
         async move {
             match screen(&parts, from, kind).await {
                 Ok(()) => dispatch(parts, from, kind, body, deferred).await,
-                Err(reason) => Some(Err(reason)),
+                Err(refusal) => Some(to_answer(Err(refusal))),
             }
         }
         .boxed()
@@ -114,18 +114,17 @@ impl Service for PeerService {
 }
 
 /// Decides on a message of Raft while this member cannot be sure of its own log.
-async fn screen(parts: &Parts, from: MemberId, kind: Kind) -> Result<(), String> {
+async fn screen(parts: &Parts, from: MemberId, kind: Kind) -> Result<(), Refusal> {
     if parts.lost_log.is_unconfirmed() {
         parts.lost_log.screen(from, kind).await?;
     }
     if !parts.rollback.admits_soon(from).await {
-        return Err("this member is checking whether its disk was rolled back".to_owned());
+        return Err(Refusal::SuspectedRollback);
     }
 
     match kind {
         Kind::Vote | Kind::PreVote | Kind::Heartbeat => Ok(()),
-        // Later messages of its stream may have overtaken it meanwhile.
-        _ => Err("this member has just checked its log: send it again".to_owned()),
+        _ => Err(Refusal::Overtaken),
     }
 }
 
@@ -139,35 +138,43 @@ fn dispatch(
     // Frequent calls have small futures of their own; the shared one is as large as its largest
     // branch.
     match kind {
-        Kind::Append => async move { Some(append(&parts, body).await) }.boxed(),
-        Kind::Heartbeat => async move { Some(heartbeat(&parts, body).await) }.boxed(),
-        Kind::Propose => async move { parts.proposer.propose_for(body, deferred).await }.boxed(),
+        Kind::Append => async move { Some(to_answer(append(&parts, body).await)) }.boxed(),
+        Kind::Heartbeat => async move { Some(to_answer(heartbeat(&parts, body).await)) }.boxed(),
+        Kind::Propose => async move {
+            let handled = parts.proposer.propose_for(body, deferred).await;
+            handled.map(to_answer)
+        }
+        .boxed(),
         Kind::Synced => {
             let noted =
                 wire::decode_log_id(body).map(|entry| parts.replica.raft.handle_synced(entry));
-            futures::future::ready(noted.err().map(|error| Err(text(error)))).boxed()
+            at_once(noted.err().map(|error| Err(error.into())))
         }
         Kind::Version if report::is_probe(&body) => {
-            futures::future::ready(Some(Ok(parts.probes.answer(from, &body)))).boxed()
+            at_once(Some(Ok(parts.probes.answer(from, &body))))
         }
-        _ => async move { Some(call(&parts, from, kind, body).await) }.boxed(),
+        _ => async move { Some(to_answer(call(&parts, from, kind, body).await)) }.boxed(),
     }
 }
 
-async fn call(parts: &Parts, from: MemberId, kind: Kind, body: Bytes) -> Answer {
+fn at_once(handled: Option<Handled>) -> BoxFuture<'static, Option<Answer>> {
+    futures::future::ready(handled.map(to_answer)).boxed()
+}
+
+async fn call(parts: &Parts, from: MemberId, kind: Kind, body: Bytes) -> Handled {
     match kind {
         Kind::Append | Kind::Heartbeat | Kind::Propose | Kind::Synced => {
             unreachable!("handled by `dispatch`")
         }
         Kind::Vote | Kind::PreVote => {
-            let request = codec::decode(&body).map_err(text)?;
+            let request = codec::decode(&body)?;
             let response = parts.elections.answer_candidate(kind, request).await;
-            Ok(encoded(&response.map_err(text)?))
+            Ok(encoded(&response?))
         }
         Kind::TransferLeader => {
-            let request = codec::decode(&body).map_err(text)?;
+            let request = codec::decode(&body)?;
             let response = parts.replica.raft.handle_transfer_leader(request).await;
-            Ok(encoded(&response.map_err(text)?))
+            Ok(encoded(&response?))
         }
         Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotDigest | Kind::SnapshotEnd => {
             parts.snapshots.receive(from, kind, body).await
@@ -190,32 +197,22 @@ async fn call(parts: &Parts, from: MemberId, kind: Kind, body: Bytes) -> Answer 
     }
 }
 
-async fn append(parts: &Parts, body: Bytes) -> Answer {
-    let request = wire::decode_append(body).map_err(text)?;
+async fn append(parts: &Parts, body: Bytes) -> Handled {
+    let request = wire::decode_append(body)?;
     parts.contact.heard_from(&request.vote);
-    let response = parts
-        .replica
-        .raft
-        .handle_append(request)
-        .await
-        .map_err(text)?;
+    let response = parts.replica.raft.handle_append(request).await?;
     Ok(wire::encode_append_response(&response))
 }
 
-async fn heartbeat(parts: &Parts, body: Bytes) -> Answer {
-    let request = wire::decode_append(body).map_err(text)?;
+async fn heartbeat(parts: &Parts, body: Bytes) -> Handled {
+    let request = wire::decode_append(body)?;
     if !request.entries.is_empty() {
-        return Err("a heartbeat has no entries".to_owned());
+        return Err(Refusal::Malformed("a heartbeat has no entries"));
     }
 
     parts.contact.heard_from(&request.vote);
     parts.contact.heartbeat.notify_one();
-    let response = parts
-        .replica
-        .raft
-        .handle_heartbeat(request)
-        .await
-        .map_err(text)?;
+    let response = parts.replica.raft.handle_heartbeat(request).await?;
 
     let commit_bound = parts.replica.raft.commit_bound();
     Ok(wire::encode_heartbeat_response(&response, commit_bound))
@@ -252,10 +249,6 @@ fn is_raft_message(kind: Kind) -> bool {
             | Kind::Synced
             | Kind::SnapshotBegin
     )
-}
-
-fn text(error: impl Display) -> String {
-    error.to_string()
 }
 
 fn encoded<T: serde::Serialize>(answer: &T) -> Bytes {

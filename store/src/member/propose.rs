@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::deadlines::{Deadlines, Ticket};
+use super::refusal::{Handled, Refusal};
 use super::replica::{Leader, Replica, until};
 use crate::auth::Caller;
 use crate::command::{Command, Reply, Subject};
@@ -28,7 +29,7 @@ use crate::ids::{MemberId, Term};
 use crate::io::clock::Stopwatch;
 use crate::io::time::{Instant, sleep_until, timeout_at};
 use crate::limits::PROPOSALS_MAX;
-use crate::transport::{Answer, Deferred, Kind, Lane, PeerError};
+use crate::transport::{Deferred, Kind, Lane, PeerError};
 
 enum Attempt {
     Answered(Reply),
@@ -269,9 +270,9 @@ impl Proposer {
 
     /// Proposes a command that another member has forwarded. No task waits for it here: `deferred`
     /// reports a failure.
-    pub(super) async fn propose_for(&self, body: Bytes, deferred: Deferred) -> Option<Answer> {
+    pub(super) async fn propose_for(&self, body: Bytes, deferred: Deferred) -> Option<Handled> {
         let Some((leader, command)) = decode_forward(body) else {
-            return Some(Err("truncated proposal".to_owned()));
+            return Some(Err(Refusal::Malformed("truncated proposal")));
         };
 
         let Admission::Admitted(guard) = self.admit(leader, &command) else {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
+use super::refusal::{Handled, Refusal};
 use super::replica::{Leader, Replica, until};
 use super::single_flight::SingleFlight;
 use crate::codec::{self, CodecError};
@@ -21,7 +22,7 @@ use crate::error::StoreError;
 use crate::ids::MemberId;
 use crate::io::time::{Instant, timeout_at};
 use crate::limits::READ_INDEX_TIMEOUT;
-use crate::transport::{Answer, Kind, Lane};
+use crate::transport::{Kind, Lane};
 
 type Outcome = Result<(), StoreError>;
 
@@ -193,12 +194,12 @@ impl Reads {
     }
 
     /// Answers a follower. Release 0.3.0 sends no body, ignores ours, and knows only plain indexes.
-    pub(super) async fn handle_read_index(&self, member: MemberId, body: &[u8]) -> Answer {
-        let testimony = decode_testimony(body).map_err(|error| error.to_string())?;
+    pub(super) async fn handle_read_index(&self, member: MemberId, body: &[u8]) -> Handled {
+        let testimony = decode_testimony(body)?;
         let witness = testimony.map(|testimony| testimony.of(member));
 
         let confirmed = self.replica.raft.read_index_for(witness).await;
-        let id = confirmed.ok_or("not the leader")?;
+        let id = confirmed.ok_or(Refusal::NotLeader)?;
         Ok(match body {
             [] => Bytes::copy_from_slice(&id.index.to_le_bytes()),
             _ => wire::encode_log_id(&id),

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::alarms::Quarantine;
 use super::read_index::Reads;
+use super::refusal::{Handled, Refusal};
 use super::replica::Replica;
 use crate::codec;
 use crate::consensus::fetch::{ONLY_LEADER, Outgoing};
@@ -18,7 +19,7 @@ use crate::io::disk_full;
 use crate::io::offload::blocking;
 use crate::limits::SNAPSHOT_IDLE;
 use crate::metrics::InProgress;
-use crate::transport::{Answer, Kind};
+use crate::transport::Kind;
 
 pub(super) struct Snapshots {
     replica: Arc<Replica>,
@@ -47,13 +48,12 @@ impl Snapshots {
         }
     }
 
-    pub(super) async fn receive(&self, from: MemberId, kind: Kind, body: Bytes) -> Answer {
+    pub(super) async fn receive(&self, from: MemberId, kind: Kind, body: Bytes) -> Handled {
         let receiver = self.receiver.clone();
         if kind == Kind::SnapshotEnd {
             let received = blocking(move || receiver.end(from, &body)).await;
-            return self
-                .install(from, received.map_err(|error| self.reject(from, &error))?)
-                .await;
+            let received = received.map_err(|error| self.reject(from, error))?;
+            return self.install(from, received).await;
         }
 
         let answer = blocking(move || match kind {
@@ -61,24 +61,23 @@ impl Snapshots {
             Kind::SnapshotDigest => receiver.reuse(from, &body),
             _ => receiver.chunk(from, body).map(|()| Bytes::new()),
         });
-        answer.await.map_err(|error| self.reject(from, &error))
+        answer.await.map_err(|error| self.reject(from, error))
     }
 
-    fn reject(&self, from: MemberId, error: &io::Error) -> String {
-        if disk_full::is_full(error) {
+    fn reject(&self, from: MemberId, error: io::Error) -> Refusal {
+        if disk_full::is_full(&error) {
             let disk = disk_full::describe(&self.replica.config.data_dir);
             tracing::warn!(%from, %error, "{disk} has no space for a snapshot; rejecting it");
         }
-        error.to_string()
+        error.into()
     }
 
-    async fn install(&self, from: MemberId, Received { vote, meta, dir }: Received) -> Answer {
+    async fn install(&self, from: MemberId, Received { vote, meta, dir }: Received) -> Handled {
         tracing::info!(%from, %meta, "installing a snapshot");
         // The call is dropped if the sender's connection closes.
         let _applying = InProgress::start(&self.replica.metrics.server.snapshots_applying);
 
-        let installed = self.replica.raft.install_snapshot(vote, meta, dir).await;
-        let response = installed.map_err(|error| error.to_string())?;
+        let response = self.replica.raft.install_snapshot(vote, meta, dir).await?;
         Ok(codec::encode(&response).into())
     }
 
@@ -88,16 +87,16 @@ impl Snapshots {
         to: MemberId,
         kind: Kind,
         body: Bytes,
-    ) -> Answer {
+    ) -> Handled {
         if self.quarantine.is_raised() {
-            return Err("this member's state is corrupt".to_owned());
+            return Err(Refusal::Quarantined);
         }
         // A quorum confirms it, because a deposed leader may not know yet.
         if kind == Kind::FetchBegin
             && *body == *ONLY_LEADER
             && self.reads.prove_leadership().await.is_none()
         {
-            return Err("not the leader".to_owned());
+            return Err(Refusal::NotLeader);
         }
 
         let given = blocking(move || match kind {
@@ -108,7 +107,7 @@ impl Snapshots {
                 Ok(Bytes::new())
             }
         });
-        given.await.map_err(|error| error.to_string())
+        Ok(given.await?)
     }
 
     /// Deletes the copies of abandoned transfers.

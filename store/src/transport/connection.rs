@@ -19,7 +19,7 @@ use prometheus::IntCounter;
 use tokio::sync::{mpsc, oneshot};
 
 use super::frame::{Frame, FrameReader, write_frames};
-use super::{Kind, PeerError};
+use super::{Answer, Kind, PeerError};
 use crate::cluster::versions::Versions;
 use crate::io::network::Stream;
 use crate::io::task::spawn;
@@ -29,8 +29,6 @@ use crate::metrics::PeerTraffic;
 /// Tags of responses.
 pub(super) const DONE: u8 = 0;
 pub(super) const REFUSED: u8 = 1;
-
-type Answer = Result<Bytes, String>;
 
 #[derive(Default)]
 struct Waiting {
