@@ -168,6 +168,16 @@ impl Storage {
         Self::from_endpoints(Endpoints::new(vec![transport(service)]))
     }
 
+    /// Like [`Storage::new`], but hands transactions to `txn`, which spares them gRPC's encoding.
+    pub fn with_typed_txn<F>(service: impl StoreService, txn: F) -> Self
+    where
+        F: Fn(pb::TxnRequest) -> endpoints::Call<pb::TxnResponse> + Send + Sync + 'static,
+    {
+        let mut endpoints = Endpoints::new(vec![transport(service)]);
+        endpoints.typed_txn = Some(Box::new(txn));
+        Self::from_endpoints(endpoints)
+    }
+
     /// Like [`Storage::new`], for a connection with any type of response body.
     pub fn over<S, B>(connection: S) -> Self
     where

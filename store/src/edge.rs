@@ -27,6 +27,7 @@ mod snapshot;
 mod surface;
 #[cfg(test)]
 mod tests;
+mod typed;
 mod vars;
 mod watch;
 
@@ -55,6 +56,7 @@ pub use self::http::HttpConfig;
 use self::metrics::layer::Counting;
 use self::offloading::Offloading;
 pub use self::surface::Surface;
+pub use self::typed::typed_txn;
 use self::watch::WatchServer;
 use crate::error::StoreError;
 use crate::limits;

@@ -72,10 +72,14 @@ pub(super) struct Endpoints {
     all: Vec<Endpoint>,
     /// Index of the endpoint in use.
     current: AtomicUsize,
+    /// Takes the transactions instead of gRPC, if the only endpoint is in this process.
+    pub(super) typed_txn: Option<Box<TypedTxn>>,
 }
 
+type TypedTxn = dyn Fn(pb::TxnRequest) -> Call<pb::TxnResponse> + Send + Sync;
+
 /// Boxed, because the compiler cannot prove the future `Send` through all its layers.
-type Call<T> = BoxFuture<'static, Result<tonic::Response<T>, tonic::Status>>;
+pub(super) type Call<T> = BoxFuture<'static, Result<tonic::Response<T>, tonic::Status>>;
 
 impl Endpoints {
     pub(super) fn new(transports: Vec<Transport>) -> Self {
@@ -92,6 +96,7 @@ impl Endpoints {
         Self {
             all: transports.into_iter().map(endpoint).collect(),
             current: AtomicUsize::new(0),
+            typed_txn: None,
         }
     }
 
@@ -131,6 +136,13 @@ impl Endpoints {
         &self,
         call: impl Fn(Endpoint) -> Call<T>,
     ) -> Result<(T, usize), StoreFailure> {
+        self.retry(|endpoint| call(endpoint.clone())).await
+    }
+
+    async fn retry<T>(
+        &self,
+        call: impl Fn(&Endpoint) -> Call<T>,
+    ) -> Result<(T, usize), StoreFailure> {
         let deadline = Instant::now() + limits::STORE_DEADLINE;
         // Giving up on an attempt early helps only if there is another endpoint to try.
         let timeout = if self.len() == 1 {
@@ -142,7 +154,7 @@ impl Endpoints {
 
         for attempts in 1.. {
             let (index, endpoint) = self.current();
-            let failure = match tokio::time::timeout(timeout, call(endpoint.clone())).await {
+            let failure = match tokio::time::timeout(timeout, call(endpoint)).await {
                 Ok(Ok(response)) => return Ok((response.into_inner(), attempts)),
                 Ok(Err(status)) => StoreFailure::from(status),
                 Err(_) => StoreFailure::Unavailable("the store did not answer in time".into()),
@@ -164,9 +176,10 @@ impl Endpoints {
         &self,
         request: &pb::RangeRequest,
     ) -> Result<pb::RangeResponse, StoreFailure> {
-        let called = self.call(|mut endpoint| {
+        let called = self.retry(|endpoint| {
             let request = request.clone();
-            Box::pin(async move { endpoint.kv.range(request).await })
+            let mut kv = endpoint.kv.clone();
+            Box::pin(async move { kv.range(request).await })
         });
         Ok(called.await?.0)
     }
@@ -176,9 +189,14 @@ impl Endpoints {
         &self,
         request: &pb::TxnRequest,
     ) -> Result<(pb::TxnResponse, usize), StoreFailure> {
-        let called = self.call(|mut endpoint| {
+        let called = self.retry(|endpoint| {
             let request = request.clone();
-            Box::pin(async move { endpoint.kv.txn(request).await })
+            if let Some(typed_txn) = &self.typed_txn {
+                return typed_txn(request);
+            }
+
+            let mut kv = endpoint.kv.clone();
+            Box::pin(async move { kv.txn(request).await })
         });
         called.await
     }

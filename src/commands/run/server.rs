@@ -240,8 +240,9 @@ impl Arguments {
         tokio::spawn(place.clone().settle(member.clone(), peer_urls));
         let waiting = tokio::spawn(readiness::report_waiting(member.clone()));
         let limits = for_api_server(&edge);
+        let txn = edge::typed_txn(member.clone(), limits.clone(), group_commit.clone());
         let services = edge::embedded_with_group_commit(member.clone(), limits, group_commit);
-        let storage = Storage::new(services);
+        let storage = Storage::with_typed_txn(services, txn);
         let findings = Findings {
             encryption: self.encryption_digest(),
             ..Findings::default()

@@ -130,6 +130,15 @@ pub fn embedded_with_group_commit(
     in_process(member, config, Embedded(Some(group_commit)))
 }
 
+/// A request as [`embedded_with_group_commit`] hands it to a service.
+pub(super) fn embedded_request<T>(message: T, group_commit: GroupCommit) -> Request<T> {
+    let mut request = Request::new(message);
+    request
+        .extensions_mut()
+        .insert(Embedded(Some(group_commit)));
+    request
+}
+
 fn in_process(
     member: Member,
     config: EdgeConfig,

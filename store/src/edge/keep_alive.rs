@@ -72,12 +72,12 @@ struct Session {
     edge: Edge,
     sender: Arc<Sender>,
     is_identified: bool,
-    /// `None` once no more are read.
+    /// `None` once no more requests are read.
     requests: Option<Streaming<pb::LeaseKeepAliveRequest>>,
     stopped: OnWake<dyn Future<Output = ()> + Send>,
     /// A place for each request that was read and not answered, in order.
     answers: VecDeque<Option<Answer>>,
-    /// The number of the first of them.
+    /// How many requests are answered, and so the number of the first entry of `answers`.
     answered: usize,
     rounds: FuturesUnordered<BoxFuture<'static, Round>>,
 }

@@ -29,7 +29,7 @@ use crate::mvcc::cost::{Budget, Heavy};
 
 /// The only request whose size can be in its number of parts, each of which is decoded, checked and
 /// encoded again.
-const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
 
 /// A response that can be arbitrarily large.
 pub(super) trait Unbounded {

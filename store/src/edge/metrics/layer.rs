@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http::{HeaderMap, Request, Response};
+use prost::Message;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
@@ -20,6 +21,9 @@ use super::body::{Metered, Requests};
 use crate::io::clock::Stopwatch;
 use crate::metrics::RpcMetrics;
 use crate::metrics::rpc::Method;
+
+/// The API version of a client that states none.
+const UNKNOWN_VERSION: &[u8] = b"unknown";
 
 /// Settings of the counters.
 #[derive(Clone)]
@@ -29,6 +33,21 @@ pub(in crate::edge) struct Counting {
     pub(in crate::edge) extensive: bool,
     /// Slower unary calls are logged.
     pub(in crate::edge) warn_unary: Duration,
+}
+
+impl Counting {
+    /// Counts the request of a unary call that bypasses gRPC.
+    pub(in crate::edge) fn start_typed(&self, path: &str, request: &impl Message) -> Call {
+        let method_index = self.metrics.find(path).expect("the path names an RPC");
+        let call = Call::start(self, method_index);
+
+        // Only a version that is no text is refused.
+        let _ = self.metrics.count_client(true, UNKNOWN_VERSION);
+        call.method().receive(1);
+        let bytes = request.encoded_len() as u64;
+        self.metrics.received_bytes.inc_by(bytes);
+        call
+    }
 }
 
 impl<S> Layer<S> for Counting {
@@ -75,7 +94,7 @@ where
         let version = request
             .headers()
             .get("client-api-version")
-            .map_or(&b"unknown"[..], |value| value.as_bytes());
+            .map_or(UNKNOWN_VERSION, |value| value.as_bytes());
         if self
             .counting
             .metrics
@@ -222,6 +241,20 @@ impl Call {
     pub(super) fn sent(&self, messages: u64, bytes: u64) {
         self.method().send(messages);
         self.metrics.sent_bytes.inc_by(bytes);
+    }
+
+    /// Ends a call of [`Counting::start_typed`].
+    pub(in crate::edge) fn finish_typed(
+        mut self,
+        answer: &Result<tonic::Response<impl Message>, Status>,
+    ) {
+        match answer {
+            Ok(response) => {
+                self.sent(1, response.get_ref().encoded_len() as u64);
+                self.finish(Code::Ok);
+            }
+            Err(status) => self.finish(status.code()),
+        }
     }
 
     pub(super) fn finish(&mut self, code: Code) {
