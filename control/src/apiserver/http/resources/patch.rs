@@ -1,6 +1,8 @@
 //! PATCH with a JSON patch, a merge patch or a strategic merge patch. Server-side apply is in
 //! [`apply`].
 
+mod members;
+
 use axum::body::Body;
 use http::StatusCode;
 use kontiki_kinds::catalog::{Context, Kind, Target};
@@ -45,8 +47,11 @@ impl Resources {
         let raw = body::read(call, body).await?;
         let patch = Patch::parse(media_type(&call.headers), &raw)?;
         // Parsing loses duplicate keys, so look for them in the raw body.
-        let of_patch = body::blocking(raw.len(), || match patch {
+        let of_patch = body::blocking(raw.len(), || match &patch {
             Patch::Json(_) => strict::check_json_patch(&raw),
+            Patch::Merge(parsed) | Patch::Strategic(parsed) if members::all_kept(&raw, parsed) => {
+                Vec::new()
+            }
             Patch::Merge(_) | Patch::Strategic(_) => strict::duplicates(&raw),
         });
 
