@@ -285,10 +285,13 @@ impl HttpServer {
             .gate
             .impersonate(&caller, &parts.headers, request)
             .await?;
-        if let (Some(trail), Some((user, constraint))) = (trail, &impersonated) {
-            trail.impersonates(user, constraint.clone());
+        if let (Some(trail), Some(granted)) = (trail, &impersonated) {
+            trail.impersonates(&granted.user, granted.constraint.clone());
         }
-        Ok((impersonated.map_or(caller, |(user, _)| user), credentials))
+        Ok((
+            impersonated.map_or(caller, |granted| granted.user),
+            credentials,
+        ))
     }
 
     /// Gives up on a request whose response has not started by its timeout. A write may still take

@@ -60,69 +60,89 @@ pub(super) struct Joins {
     pub config: JoinConfig,
 }
 
+/// What a machine asks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MachineCall {
+    Join,
+    Renew,
+    CompareAuthorities,
+    ReviewCertificate,
+    DisabledParts,
+    Servers,
+}
+
+impl MachineCall {
+    /// `path` follows [`crate::join::client::messages::PATH_PREFIX`].
+    pub(super) fn parse(method: &Method, path: &str) -> Option<Self> {
+        match (method, path) {
+            (&Method::POST, "join") => Some(Self::Join),
+            (&Method::POST, "renew") => Some(Self::Renew),
+            (&Method::POST, "authority") => Some(Self::CompareAuthorities),
+            (&Method::POST, "review") => Some(Self::ReviewCertificate),
+            (&Method::GET, "disabled") => Some(Self::DisabledParts),
+            (&Method::GET, "servers") => Some(Self::Servers),
+            _ => None,
+        }
+    }
+}
+
 impl Joins {
-    /// Handles a request below [`crate::join::client::messages::PATH_PREFIX`]; `what` is the rest
-    /// of its path.
-    pub(super) async fn kontiki_api(
+    /// Answers `user`, whose connection comes from the address `source`. A join is admitted by its
+    /// token, a review by the gate, and all other calls are for nodes only.
+    pub(super) async fn answer(
         &self,
-        method: &Method,
-        what: &str,
-        (user, source): (&User, IpAddr),
+        call: MachineCall,
+        user: &User,
+        source: IpAddr,
         body: &[u8],
     ) -> HandlerResult {
-        match (method, what) {
-            (&Method::POST, "join") => {
-                let JoinRequest {
-                    token,
-                    format_max,
-                    machine,
-                } = read(body)?;
-                if matches!(machine, Machine::Server { .. }) {
-                    self.check_format(&token.0, format_max).await?;
-                }
-
-                match machine {
-                    Machine::Agent { node_name, request } => {
-                        self.join_agent(&token.0, &node_name, &request).await
-                    }
-                    Machine::Server {
-                        member_name,
-                        peer_urls,
-                        settings,
-                    } => {
-                        self.join_server(&token.0, (&member_name, &peer_urls), &settings)
-                            .await
-                    }
-                }
-            }
-            (&Method::POST, "renew") => {
-                let node_name = node_name(user)?;
-                let RenewRequest { request, address } = read(body)?;
-                let shared = &self.config.shared_addresses;
-                let address = address.filter(|address| is_proven(*address, source, shared));
-                tracing::info!(node = node_name, "renewed a node's certificate");
-                self.grant(node_name, address.as_slice(), &request).await
-            }
-            (&Method::POST, "authority") => {
+        match call {
+            MachineCall::Join => self.join(read(body)?).await,
+            MachineCall::Renew => self.renew(node_name(user)?, source, read(body)?).await,
+            MachineCall::CompareAuthorities => {
                 self.compare_authorities(node_name(user)?, read(body)?)
                     .await
             }
-            (&Method::POST, "review") => self.gate.review_certificate(user, body),
-            (&Method::GET, "disabled") => {
-                // Only nodes may ask.
+            MachineCall::ReviewCertificate => self.gate.review_certificate(user, body),
+            MachineCall::DisabledParts => {
                 node_name(user)?;
                 // From the store, because this server may not have restarted since a change.
                 let settings = cluster_settings::current(self.api.storage()).await?;
                 Ok(json(&settings.get(DISABLE).cloned().unwrap_or_default()))
             }
-            (&Method::GET, "servers") => {
+            MachineCall::Servers => {
                 node_name(user)?;
-                Ok(json(&Servers {
-                    servers: self.servers().await?,
-                }))
+                let servers = self.servers().await?;
+                Ok(json(&Servers { servers }))
             }
-            _ => Err(ApiError::unknown_resource()),
         }
+    }
+
+    async fn join(&self, request: JoinRequest) -> HandlerResult {
+        let bootstrap = &request.token.0;
+        match request.machine {
+            Machine::Agent { node_name, request } => {
+                self.join_agent(bootstrap, &node_name, &request).await
+            }
+            Machine::Server {
+                member_name,
+                peer_urls,
+                settings,
+            } => {
+                self.check_format(bootstrap, request.format_max).await?;
+                self.join_server(bootstrap, &member_name, &peer_urls, &settings)
+                    .await
+            }
+        }
+    }
+
+    async fn renew(&self, node_name: &str, source: IpAddr, renewal: RenewRequest) -> HandlerResult {
+        let RenewRequest { request, address } = renewal;
+        let shared = &self.config.shared_addresses;
+        let address = address.filter(|address| is_proven(*address, source, shared));
+
+        tracing::info!(node = node_name, "renewed a node's certificate");
+        self.grant(node_name, address.as_slice(), &request).await
     }
 
     async fn join_agent(&self, bootstrap: &str, node_name: &str, request: &str) -> HandlerResult {
@@ -152,7 +172,8 @@ impl Joins {
     async fn join_server(
         &self,
         bootstrap: &str,
-        (member_name, peer_urls): (&str, &[String]),
+        member_name: &str,
+        peer_urls: &[String],
         settings: &Flags,
     ) -> HandlerResult {
         self.admit(bootstrap, Role::Server, member_name).await?;

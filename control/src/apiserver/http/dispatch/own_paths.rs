@@ -12,6 +12,7 @@ use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
 
 use super::Exchange;
+use crate::apiserver::http::join::MachineCall;
 use crate::apiserver::http::undo::Undoing;
 use crate::apiserver::http::{HandlerResult, HttpServer, body};
 use crate::limits;
@@ -136,16 +137,18 @@ impl HttpServer {
             ..
         } = request;
 
+        let call = MachineCall::parse(method, path);
+
         // A certificate would outlive a token, or the right to impersonate.
-        let is_renewal = path == "renew";
+        let is_renewal = call == Some(MachineCall::Renew);
         if is_renewal && exchange.certified_node() != node_name(user) {
             return Err(ApiError::unauthorized());
         }
 
         let _seat = self.inner.seats.take(user, attributes).await?;
-        let caller = (user, exchange.peer.address());
-        let joins = &self.inner.joins;
-        let response = joins.kontiki_api(method, path, caller, body).await?;
+        let call = call.ok_or_else(ApiError::unknown_resource)?;
+        let source = exchange.peer.address();
+        let response = self.inner.joins.answer(call, user, source, body).await?;
 
         if is_renewal {
             self.inner.gate.confirm_certificate(&exchange.peer).await?;

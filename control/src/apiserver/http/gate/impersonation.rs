@@ -10,8 +10,15 @@ use kontiki_schema::status::ApiError;
 use super::Gate;
 use crate::join::client::messages::PATH_PREFIX;
 
+/// A granted impersonation.
+pub(crate) struct Impersonated {
+    pub user: User,
+    /// The constrained right that allows it; `None` for the verb `impersonate`.
+    pub constraint: Option<String>,
+}
+
 impl Gate {
-    /// The user that the caller asks to act as, if any, and the constraint under which it may.
+    /// The user that the caller asks to act as, if any.
     ///
     /// # Errors
     /// 403 if the caller may not.
@@ -20,7 +27,7 @@ impl Gate {
         caller: &User,
         headers: &HeaderMap,
         request: &Attributes<'_>,
-    ) -> Result<Option<(User, Option<String>)>, ApiError> {
+    ) -> Result<Option<Impersonated>, ApiError> {
         let Some(wish) = impersonation(headers)? else {
             return Ok(None);
         };
@@ -40,13 +47,15 @@ impl Gate {
 
         let mut refusal = None;
         for (mode, requests) in attempts {
-            match (self.authorize_all(caller, &requests).await, mode) {
-                (Ok(()), Some(mode)) => {
-                    return Ok(Some((mode.user(), Some(mode.name().to_owned()))));
-                }
-                (Ok(()), None) => return Ok(Some((wish.user.clone(), None))),
-                (Err(error), _) => refusal = refusal.or(Some(error)),
+            if let Err(error) = self.authorize_all(caller, &requests).await {
+                refusal.get_or_insert(error);
+                continue;
             }
+
+            return Ok(Some(Impersonated {
+                user: mode.map_or_else(|| wish.user.clone(), |mode| mode.user()),
+                constraint: mode.map(|mode| mode.name().to_owned()),
+            }));
         }
         Err(refusal.expect("the unconstrained right is always tried"))
     }
