@@ -29,14 +29,14 @@ pub(super) async fn of_readable(
     plan: &mut Plan,
 ) -> kube::Result<Sandbox> {
     let mut sandbox = Sandbox::new(clock::timestamp());
-    match copy_cluster(client, answers, &mut sandbox).await {
+    match copy_affected(client, answers, &mut sandbox).await {
         Err(kube::Error::Api(status)) if status.code == 403 => {}
         copied => return copied.map(|()| sandbox),
     }
 
     let mut sandbox = Sandbox::new(clock::timestamp());
     sandbox.scope = Scope::Namespaces;
-    match copy_cluster(client, answers, &mut sandbox).await {
+    match copy_affected(client, answers, &mut sandbox).await {
         Err(kube::Error::Api(status)) if status.code == 403 => plan.failure = Some(status.message),
         Err(error) => return Err(error),
         Ok(()) => plan.note(
@@ -49,7 +49,7 @@ pub(super) async fn of_readable(
 }
 
 /// Reads what the answers can affect. Objects without pods need only the rights of their namespace.
-async fn copy_cluster(
+async fn copy_affected(
     client: &Client,
     answers: &[Answer],
     sandbox: &mut Sandbox,
@@ -60,41 +60,14 @@ async fn copy_cluster(
             .filter(|answer| answer.changes())
             .filter_map(|answer| Some((answer.resource.as_ref()?, &answer.given)))
     };
-    let has_pods = changed().any(|(resource, _)| sandbox::WORKLOADS.contains(resource));
-
     let namespaces = changed().map(|(_, object)| typed::metadata(object).namespace());
     let namespaces: BTreeSet<_> = namespaces.filter(|name| !name.is_empty()).collect();
+    let resources: BTreeSet<_> = changed().map(|(resource, _)| resource).collect();
     for &namespace in &namespaces {
-        let quotas = match list(client, &Resource::RESOURCE_QUOTA.path(namespace)).await {
-            Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
-            quotas => quotas?,
-        };
-        let is_limited = !quotas.is_empty()
-            || changed().any(|(resource, _)| *resource == Resource::RESOURCE_QUOTA);
-        for quota in quotas {
-            sandbox.put(&Resource::RESOURCE_QUOTA, quota);
-        }
-        if !is_limited {
-            continue;
-        }
-
-        // Quotas also count what the controllers of a workload create.
-        let made = [
-            Resource::POD,
-            Resource::PERSISTENT_VOLUME_CLAIM,
-            Resource::REPLICA_SET,
-        ];
-        let mut counted: BTreeSet<_> = changed().map(|(resource, _)| resource).collect();
-        if has_pods {
-            counted.extend(&made);
-        }
-        for resource in counted.into_iter().filter(|resource| resource.namespaced) {
-            let objects = list(client, &resource.path(namespace)).await?;
-            sandbox.count(resource, namespace, &objects);
-        }
+        copy_quotas(client, namespace, &resources, sandbox).await?;
     }
 
-    if !has_pods {
+    if !has_workload(&resources) {
         return Ok(());
     }
 
@@ -105,7 +78,54 @@ async fn copy_cluster(
         return Ok(());
     }
 
-    // Only extended resources depend on them, so a user without the right gets all the rest.
+    copy_all_namespaces(client, sandbox).await
+}
+
+fn has_workload(changed: &BTreeSet<&Resource>) -> bool {
+    sandbox::WORKLOADS
+        .iter()
+        .any(|workload| changed.contains(workload))
+}
+
+/// Reads the quotas of a namespace and, if one can apply, the objects that count against it.
+async fn copy_quotas(
+    client: &Client,
+    namespace: &str,
+    changed: &BTreeSet<&Resource>,
+    sandbox: &mut Sandbox,
+) -> kube::Result<()> {
+    let quotas = match list(client, &Resource::RESOURCE_QUOTA.path(namespace)).await {
+        Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
+        quotas => quotas?,
+    };
+    if quotas.is_empty() && !changed.contains(&Resource::RESOURCE_QUOTA) {
+        return Ok(());
+    }
+    for quota in quotas {
+        sandbox.put(&Resource::RESOURCE_QUOTA, quota);
+    }
+
+    // Quotas also count what the controllers of a workload create.
+    let made = [
+        Resource::POD,
+        Resource::PERSISTENT_VOLUME_CLAIM,
+        Resource::REPLICA_SET,
+    ];
+    let mut counted = changed.clone();
+    if has_workload(changed) {
+        counted.extend(&made);
+    }
+
+    for resource in counted.into_iter().filter(|resource| resource.namespaced) {
+        let objects = list(client, &resource.path(namespace)).await?;
+        sandbox.count(resource, namespace, &objects);
+    }
+    Ok(())
+}
+
+async fn copy_all_namespaces(client: &Client, sandbox: &mut Sandbox) -> kube::Result<()> {
+    // Only extended resources depend on device classes, so a user who may not read those still
+    // gets a plan.
     let classes = list(client, &Resource::DEVICE_CLASS.path("")).await;
     for class in classes.unwrap_or_default() {
         sandbox.put(&Resource::DEVICE_CLASS, class);

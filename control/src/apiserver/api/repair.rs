@@ -7,7 +7,7 @@ use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_schema::{apply, typed};
 use serde_json::Value;
 
-/// Where a write stands. The warning says so, because it tells whose mistake it is.
+/// How far a write has come. The warning names the stage, which tells whose mistake it is.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Stage {
     Requested,

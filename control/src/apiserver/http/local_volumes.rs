@@ -117,7 +117,8 @@ pub(super) async fn accepted(
     Err(ApiError::new(code.as_u16(), "", message))
 }
 
-/// A quota has to be there before the first file.
+/// The size that the volume enforces, if any. The receiving agent needs it for a project quota,
+/// which must exist before the first file.
 fn limit_bytes(volume: &PersistentVolume) -> Option<u64> {
     let size = volume.spec.as_ref()?.capacity.as_ref()?.get("storage")?;
     let bytes = Quantity::parse(&size.0).ok()?.units().unsigned_abs();

@@ -29,22 +29,7 @@ impl Components {
 
 /// Schemas of these kinds, of the bodies of their subresources, and of all types they refer to.
 pub(super) fn of(kinds: &[&Kind]) -> Components {
-    let mut names = BTreeMap::new();
-    let mut add = |group: &str, version: &str, kind: &str| {
-        let gvk = Gvk::new(group, version, kind);
-        if let Some(name) = built_in::schema_name(&gvk) {
-            names.insert(gvk, name.to_owned());
-        }
-    };
-    for kind in kinds {
-        add(&kind.group, &kind.version, &kind.kind);
-        for body in &kind.subresources {
-            add(&body.group, &body.version, &body.kind);
-        }
-    }
-    add("", "v1", "DeleteOptions");
-    add("", "v1", "Status");
-
+    let mut names = built_in_names(kinds);
     let custom: Vec<_> = kinds
         .iter()
         .filter_map(|kind| Some((kind.gvk(), custom::schema(kind)?)))
@@ -64,21 +49,39 @@ pub(super) fn of(kinds: &[&Kind]) -> Components {
 
     for (gvk, name) in &names {
         if let Some(schema) = schemas.get_mut(name) {
-            let Gvk {
-                group,
-                version,
-                kind,
-            } = gvk;
-            let served = json!({"group": group, "kind": kind, "version": version});
-            match &mut schema["x-kubernetes-group-version-kind"] {
-                Value::Array(all) => all.push(served),
-                none => *none = json!([served]),
-            }
-            // The Rust types require it, but clients need not send it.
-            make_optional(schema, "metadata");
+            mark_as_kind(schema, gvk);
         }
     }
     Components { schemas, names }
+}
+
+/// The schema names of the built-in types that requests for `kinds` send or receive.
+fn built_in_names(kinds: &[&Kind]) -> BTreeMap<Gvk, String> {
+    let objects = kinds.iter().map(|kind| kind.gvk());
+    let subresources = kinds.iter().flat_map(|kind| &kind.subresources);
+    let bodies = subresources.map(|body| Gvk::new(&body.group, &body.version, &body.kind));
+    let common = ["DeleteOptions", "Status"].map(|kind| Gvk::new("", "v1", kind));
+
+    objects
+        .chain(bodies)
+        .chain(common)
+        .filter_map(|gvk| {
+            let name = built_in::schema_name(&gvk)?.to_owned();
+            Some((gvk, name))
+        })
+        .collect()
+}
+
+/// Adds `gvk` to the kinds that `schema` describes, by which kubectl finds it.
+fn mark_as_kind(schema: &mut Value, gvk: &Gvk) {
+    let served = json!({"group": gvk.group, "kind": gvk.kind, "version": gvk.version});
+    match &mut schema["x-kubernetes-group-version-kind"] {
+        Value::Array(all) => all.push(served),
+        none => *none = json!([served]),
+    }
+
+    // The Rust types require metadata, but clients need not send any.
+    make_optional(schema, "metadata");
 }
 
 /// Corrects where the Rust types of `k8s-openapi` differ from the API.
