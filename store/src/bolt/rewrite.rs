@@ -25,7 +25,7 @@ pub type Edit<'a, E> = dyn FnMut(KeyValue) -> Result<Option<KeyValue>, E> + 'a;
 pub struct LiveKeys<'a, S: ?Sized> {
     db: &'a Db<'a, S>,
     records: Bucket,
-    /// Sorted.
+    /// The stamp of each live key's last change, in ascending order.
     latest: Vec<Stamp>,
     revision: i64,
 }
@@ -68,7 +68,7 @@ impl<'a, S: Source + ?Sized> LiveKeys<'a, S> {
         self.latest.len()
     }
 
-    /// Visits them in the order of their last changes.
+    /// Visits the keys in the order of their last changes.
     ///
     /// # Errors
     /// When the file is damaged, or `visit` fails.

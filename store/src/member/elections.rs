@@ -76,17 +76,9 @@ impl Elections {
 
             let (raft, now) = (self.replica.raft.state(), Instant::now());
             let role = self.role(&raft);
-            let heard = match role {
-                Role::Leader => self.contact.last_acknowledged(&raft).unwrap_or(now),
-                Role::Follower | Role::Undecided => self.contact.last_heard(),
-            };
-
             let leader = raft.vote.leader_id.node_id;
-            let round_trip = if role == Role::Follower {
-                self.replica.links.round_trip(leader)
-            } else {
-                self.replica.links.farthest()
-            };
+            let heard = self.last_contact(role, &raft).unwrap_or(now);
+            let round_trip = self.round_trip(role, leader);
             timer.set_round_trip(round_trip);
 
             let has_changed = known.replace((raft.vote, role)) != Some((raft.vote, role));
@@ -124,28 +116,13 @@ impl Elections {
                     suspicion.set(self.silence_of(leader, so_far, timer.hiccup_max()).fuse());
                 }
 
-                if self
-                    .replica
-                    .raft
-                    .campaign(self.replica.config.tuning.pre_vote)
-                    .await
-                    .is_err()
-                {
+                if self.campaign(&mut timer).await.is_err() {
                     return;
                 }
-                timer.campaigned(self.replica.links.farthest(), SystemRandom.fraction());
             }
 
-            self.replica
-                .raft
-                .allow_heartbeats(timer.may_send_heartbeats());
-            if role == Role::Leader
-                && timer.may_send_heartbeats()
-                && raft.membership.membership().nodes().nth(1).is_some()
-            {
-                self.replica.raft.send_heartbeat().await;
-                self.contact.beat.notify_waiters();
-            } else if is_beat {
+            let has_sent = self.send_heartbeat(&timer, role, &raft).await;
+            if has_sent || is_beat {
                 self.contact.beat.notify_waiters();
             }
 
@@ -158,6 +135,43 @@ impl Elections {
                 );
             }
         }
+    }
+
+    /// When a leader was last acknowledged by a quorum, or another member last heard a leader.
+    fn last_contact(&self, role: Role, raft: &ServerState) -> Option<Instant> {
+        match role {
+            Role::Leader => self.contact.last_acknowledged(raft),
+            Role::Follower | Role::Undecided => Some(self.contact.last_heard()),
+        }
+    }
+
+    /// The distance for which the election timeout has to allow.
+    fn round_trip(&self, role: Role, leader: MemberId) -> Duration {
+        match role {
+            Role::Follower => self.replica.links.round_trip(leader),
+            Role::Leader | Role::Undecided => self.replica.links.farthest(),
+        }
+    }
+
+    async fn campaign(&self, timer: &mut ElectionTimer) -> Result<(), RaftError> {
+        let pre_vote = self.replica.config.tuning.pre_vote;
+        self.replica.raft.campaign(pre_vote).await?;
+        timer.campaigned(self.replica.links.farthest(), SystemRandom.fraction());
+        Ok(())
+    }
+
+    /// Sends a heartbeat if this member leads others and the timer allows it. Returns whether it
+    /// has.
+    async fn send_heartbeat(&self, timer: &ElectionTimer, role: Role, raft: &ServerState) -> bool {
+        let is_allowed = timer.may_send_heartbeats();
+        self.replica.raft.allow_heartbeats(is_allowed);
+
+        let has_peers = raft.membership.membership().nodes().nth(1).is_some();
+        let is_due = is_allowed && role == Role::Leader && has_peers;
+        if is_due {
+            self.replica.raft.send_heartbeat().await;
+        }
+        is_due
     }
 
     /// Answers a candidate. A member that is in contact with a leader votes for no other, so that
