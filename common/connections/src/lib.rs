@@ -22,6 +22,7 @@
 pub mod authority;
 mod connection;
 mod gate;
+mod hpack;
 pub mod limits;
 mod lingering;
 mod listening;

@@ -1,13 +1,12 @@
-//! Enough of HPACK (RFC 7541) to find a literal `:authority`, and to overwrite it in place.
-
-use std::ops::Range;
+//! Finds a literal `:authority` in a header block (RFC 7541), and overwrites it in place.
 
 use http::uri::Authority;
+
+use crate::hpack::{IS_HUFFMAN, Literal, Walker};
 
 const NAME: &[u8] = b":authority";
 /// The index of `:authority` in the static table.
 const NAME_INDEX: usize = 1;
-const IS_HUFFMAN: u8 = 0x80;
 
 /// The Huffman code is canonical, so the symbols of each length define it (appendix B). No longer
 /// code is that of a character in a host name.
@@ -33,13 +32,10 @@ const SYMBOLS_BY_LENGTH: [&[u8]; 13] = [
 /// Clients use the Huffman code only to shorten a value. So our table's entry is no larger than
 /// theirs, and outlives it.
 pub(super) fn repair_authority(block: &mut [u8]) -> bool {
-    let Some(value) = (Reader { block, at: 0 }).authority() else {
+    let Some(value) = authority(block) else {
         return false;
     };
-    if value
-        .decode(block)
-        .is_some_and(|text| Authority::try_from(text).is_ok())
-    {
+    if decode(&value, block).is_some_and(|text| Authority::try_from(text).is_ok()) {
         return false;
     }
 
@@ -48,89 +44,37 @@ pub(super) fn repair_authority(block: &mut [u8]) -> bool {
     true
 }
 
-/// Where a string is in its block.
-struct Literal {
-    head: usize,
-    bytes: Range<usize>,
-}
+/// The value of the block's first literal `:authority`.
+fn authority(block: &[u8]) -> Option<Literal> {
+    let mut walker = Walker::default();
+    let mut rest = block;
+    loop {
+        let field = walker.next_field(&mut rest)?;
+        // No client that needs the repair sends such a number.
+        if walker.has_long_integer {
+            return None;
+        }
 
-impl Literal {
-    fn decode(&self, block: &[u8]) -> Option<Vec<u8>> {
-        let bytes = &block[self.bytes.clone()];
-        if block[self.head] & IS_HUFFMAN == 0 {
-            Some(bytes.to_vec())
-        } else {
-            decode_huffman(bytes)
+        let is_authority = match field.name_index {
+            0 => decode(&field.name, block).as_deref() == Some(NAME),
+            index => index == NAME_INDEX,
+        };
+        if is_authority {
+            return Some(field.value);
         }
     }
 }
 
-struct Reader<'a> {
-    block: &'a [u8],
-    at: usize,
-}
-
-impl Reader<'_> {
-    fn authority(mut self) -> Option<Literal> {
-        loop {
-            // Section 6: an indexed field, a literal to index, a size update, other literals.
-            let (prefix_bits, is_literal) = match self.block.get(self.at)? {
-                0x80.. => (7, false),
-                0x40.. => (6, true),
-                0x20.. => (5, false),
-                _ => (4, true),
-            };
-            let index = self.integer(prefix_bits)?;
-            if !is_literal {
-                continue;
-            }
-
-            let name = if index == 0 {
-                self.literal()?.decode(self.block)
-            } else {
-                None
-            };
-            let value = self.literal()?;
-            if index == NAME_INDEX || name.as_deref() == Some(NAME) {
-                return Some(value);
-            }
-        }
-    }
-
-    fn literal(&mut self) -> Option<Literal> {
-        let head = self.at;
-        let length = self.integer(7)?;
-        let bytes = self.at..self.at + length;
-
-        self.at = bytes.end;
-        (bytes.end <= self.block.len()).then_some(Literal { head, bytes })
-    }
-
-    /// Section 5.1. `None` for a number beyond any frame's length.
-    fn integer(&mut self, prefix_bits: u32) -> Option<usize> {
-        let prefix_max = (1 << prefix_bits) - 1;
-        let mut value = self.byte()? & prefix_max;
-        if value < prefix_max {
-            return Some(value);
-        }
-
-        for shift in [0, 7, 14] {
-            let byte = self.byte()?;
-            value += (byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Some(value);
-            }
-        }
-        None
-    }
-
-    fn byte(&mut self) -> Option<usize> {
-        self.at += 1;
-        self.block.get(self.at - 1).copied().map(usize::from)
+fn decode(literal: &Literal, block: &[u8]) -> Option<Vec<u8>> {
+    let bytes = &block[literal.bytes.clone()];
+    if literal.is_huffman {
+        decode_huffman(bytes)
+    } else {
+        Some(bytes.to_vec())
     }
 }
 
-/// `None` if it has a symbol beyond [`SYMBOLS_BY_LENGTH`].
+/// Returns `None` if the text has a symbol beyond [`SYMBOLS_BY_LENGTH`].
 fn decode_huffman(bytes: &[u8]) -> Option<Vec<u8>> {
     let bits = bytes
         .iter()
