@@ -1,5 +1,16 @@
 //! Charges an account for what is read from its connection, and pauses while the budget is
 //! exceeded.
+//!
+//! A connection is wrapped twice. The wrapper below TLS counts what rustls buffers before it has a
+//! whole record. The wrapper below HTTP shows the plaintext to [`Usage`], and notes whether the
+//! client reads its responses.
+//!
+//! Until the account is trusted, both keep these promises:
+//!
+//! - A read returns at most [`READ_SIZE`] bytes, and they are charged before the caller sees them.
+//! - Nothing is read while the budget is exceeded, except from a visitor that is charged nothing.
+//! - An eviction wakes a waiting read, and fails it and all later ones with [`NoMemory`]. Below
+//!   HTTP, it also fails a write that has to wait.
 
 use std::io;
 use std::pin::Pin;
@@ -17,36 +28,54 @@ use crate::{NoMemory, OnWake};
 impl Account {
     /// Wraps the socket below TLS.
     pub fn below_tls<I>(self: &Arc<Self>, io: I) -> MeteredIo<I> {
-        MeteredIo::new(io, self.clone(), false)
+        MeteredIo::new(io, self.clone(), Layer::BelowTls)
     }
 
     /// Wraps what hyper reads.
     pub fn below_http<I>(self: &Arc<Self>, io: I) -> MeteredIo<I> {
-        MeteredIo::new(io, self.clone(), true)
+        MeteredIo::new(io, self.clone(), Layer::BelowHttp)
     }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Layer {
+    BelowTls,
+    BelowHttp,
+}
+
+/// A call on the writing side of a stream.
+#[derive(Clone, Copy, PartialEq)]
+enum Call {
+    Write,
+    Flush,
+    Shutdown,
 }
 
 /// A stream that fails once its connection is evicted, also after an upgrade.
 pub struct MeteredIo<I> {
     io: I,
     account: Arc<Account>,
-    is_plaintext: bool,
+    layer: Layer,
+    /// Whether a write had to wait, and no flush has completed since.
     is_write_blocked: bool,
     evicted: OnWake<WaitForCancellationFutureOwned>,
+    /// Whether `evicted` has completed, after which it must not be polled.
     is_evicted: bool,
-    /// Bytes read since its last turn.
+    /// Bytes of plaintext that were read since the connection's last turn.
     burst: usize,
+    /// The wait for the connection's next turn: see [`super::Budget::turn`].
     turn: Option<JoinHandle<()>>,
+    /// The wait for room in the budget.
     room: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
 }
 
 impl<I> MeteredIo<I> {
-    fn new(io: I, account: Arc<Account>, is_plaintext: bool) -> Self {
+    fn new(io: I, account: Arc<Account>, layer: Layer) -> Self {
         Self {
             io,
             evicted: OnWake::new(Box::pin(account.evicted.clone().cancelled_owned())),
             account,
-            is_plaintext,
+            layer,
             is_write_blocked: false,
             is_evicted: false,
             burst: 0,
@@ -55,7 +84,8 @@ impl<I> MeteredIo<I> {
         }
     }
 
-    fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+    /// Fails if the connection is evicted. Otherwise, an eviction will wake the task.
+    fn check_eviction(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         self.is_evicted = self.is_evicted || Pin::new(&mut self.evicted).poll(context).is_ready();
         if self.is_evicted {
             return Err(io::Error::new(io::ErrorKind::OutOfMemory, NoMemory));
@@ -63,6 +93,7 @@ impl<I> MeteredIo<I> {
         Ok(())
     }
 
+    /// Is ready when the budget allows this connection to be read.
     fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let budget = &self.account.budget;
         // An ordinary visitor is outside of the budget.
@@ -73,36 +104,40 @@ impl<I> MeteredIo<I> {
                 .get_or_insert_with(|| Box::pin(budget.clone().room()));
             ready!(room.as_mut().poll(context));
         }
+
         self.room = None;
         Poll::Ready(())
     }
 
-    /// Notes whether the client takes what is written.
-    fn written<T>(
+    /// Notes whether the client takes what is written. Returns `polled`, or an error in place of a
+    /// wait if the connection is evicted.
+    fn note_write<T>(
         &mut self,
         context: &mut Context<'_>,
         polled: Poll<io::Result<T>>,
-        is_flush: bool,
+        call: Call,
     ) -> Poll<io::Result<T>> {
-        if !self.is_plaintext || self.account.is_trusted() {
+        if self.layer == Layer::BelowTls || self.account.is_trusted() {
             return polled;
         }
 
         // TLS accepts writes into its own buffer, so only a flush shows that the client reads.
-        let is_blocked = polled.is_pending() || (self.is_write_blocked && !is_flush);
+        let is_blocked = polled.is_pending() || (self.is_write_blocked && call != Call::Flush);
         if is_blocked != self.is_write_blocked {
             self.is_write_blocked = is_blocked;
             self.account
                 .update(|usage| usage.set_write_blocked(is_blocked));
         }
+
         if polled.is_pending() {
-            self.check(context)?;
+            self.check_eviction(context)?;
         }
         polled
     }
 }
 
 impl<I: AsyncRead + Unpin> MeteredIo<I> {
+    /// Waits for the connection's turn and for room, and then reads at most [`READ_SIZE`] bytes.
     fn poll_piece(
         &mut self,
         context: &mut Context<'_>,
@@ -112,7 +147,7 @@ impl<I: AsyncRead + Unpin> MeteredIo<I> {
         // member's heartbeats.
         if self.burst >= READ_SIZE && self.account.is_stranger() {
             let turn = self.turn.get_or_insert_with(|| self.account.budget.turn());
-            // It fails only while the runtime shuts down.
+            // The turn's task fails only while the runtime shuts down.
             let _ = ready!(Pin::new(turn).poll(context));
             self.turn = None;
             self.burst = 0;
@@ -141,23 +176,22 @@ impl<I: AsyncRead + Unpin> AsyncRead for MeteredIo<I> {
         if this.account.is_trusted() {
             return Pin::new(&mut this.io).poll_read(context, buf);
         }
-        this.check(context)?;
+        this.check_eviction(context)?;
 
         let start = buf.filled().len();
         let polled = this.poll_piece(context, buf);
         let read = &buf.filled()[start..];
 
-        if this.is_plaintext {
-            this.burst = this.burst.saturating_add(read.len());
-        }
-
-        match (polled.is_ready(), this.is_plaintext) {
-            (true, true) => this.account.update(|usage| usage.read_plaintext(read)),
-            (true, false) => this
-                .account
-                .update(|usage| usage.read_encrypted(read.len())),
-            (false, true) => this.account.update(Usage::drained),
-            (false, false) => {}
+        let account = &this.account;
+        match (this.layer, polled.is_ready()) {
+            (Layer::BelowTls, true) => account.update(|usage| usage.read_encrypted(read.len())),
+            (Layer::BelowTls, false) => {}
+            (Layer::BelowHttp, true) => {
+                this.burst = this.burst.saturating_add(read.len());
+                account.update(|usage| usage.read_plaintext(read));
+            }
+            // hyper asks for more only when it has parsed all that it can.
+            (Layer::BelowHttp, false) => account.update(Usage::drained),
         }
         polled
     }
@@ -170,7 +204,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for MeteredIo<I> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write(context, bytes);
-        self.written(context, polled, false)
+        self.note_write(context, polled, Call::Write)
     }
 
     fn poll_write_vectored(
@@ -179,7 +213,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for MeteredIo<I> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write_vectored(context, slices);
-        self.written(context, polled, false)
+        self.note_write(context, polled, Call::Write)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -188,11 +222,11 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for MeteredIo<I> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.io).poll_flush(context);
-        self.written(context, polled, true)
+        self.note_write(context, polled, Call::Flush)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.io).poll_shutdown(context);
-        self.written(context, polled, false)
+        self.note_write(context, polled, Call::Shutdown)
     }
 }
