@@ -7,10 +7,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-/// Shared by the ports of a server.
+/// The shutdown of a server, which its ports share.
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown {
     requested: CancellationToken,
+    /// Counts the ports that still accept, and the connections that have not queued their GOAWAY.
     unannounced: TaskTracker,
 }
 
@@ -32,12 +33,14 @@ impl Shutdown {
         self.unannounced.wait().await;
     }
 
+    /// Completes once the shutdown has been requested.
     pub async fn requested(&self) {
         self.requested.cancelled().await;
     }
 
-    /// Holds up [`Self::announce`] until it is dropped. A port keeps one while it accepts, and gives
-    /// one to each connection: see [`crate::Connection::announcing`].
+    /// Returns a token that holds up [`Self::announce`] until it is dropped. A port keeps a token
+    /// while it accepts, and gives another to each connection: see
+    /// [`crate::Connection::announcing`].
     pub fn unannounced(&self) -> TaskTrackerToken {
         self.unannounced.token()
     }

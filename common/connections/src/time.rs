@@ -31,6 +31,7 @@ impl Clock {
     }
 }
 
+/// Sleeps on the clock that [`Clock`] reads.
 pub(crate) async fn sleep(length: Duration) {
     #[cfg(test)]
     if paused::now().is_some() {

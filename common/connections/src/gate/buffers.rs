@@ -49,6 +49,7 @@ pub(crate) enum Remains {
     Bytes(usize),
 }
 
+/// The buffers of one port. It applies the decisions of its [`Ledger`] to the streams.
 pub(crate) struct Buffers {
     books: Mutex<Books>,
     ids: AtomicU64,
@@ -60,7 +61,7 @@ pub(crate) struct Buffers {
     /// with many stalled watches.
     watched_with_reserve_max: usize,
     watches_may_continue: Notify,
-    /// Held by the one waiting watch that evicts for all.
+    /// One waiting watch holds this lock, and evicts for all.
     evicting: tokio::sync::Mutex<()>,
 }
 
@@ -70,11 +71,12 @@ struct Books {
     streams: HashMap<HolderId, Stream>,
 }
 
+/// What it takes to end a holder's stream, or to close its connection.
 struct Stream {
     connection: ConnectionId,
     activity: Arc<Activity>,
     size: usize,
-    /// `None` once the holder is evicted.
+    /// An eviction takes this out.
     reclaim: Option<Reclaim>,
 }
 
@@ -145,6 +147,7 @@ impl Buffers {
             || (watched <= self.watched_with_reserve_max && activity.unread_since_ms().is_none())
     }
 
+    /// Completes when a watch of this connection may produce its next frame.
     async fn room_for_watch(&self, activity: &Activity) {
         let freed_by_others = async {
             loop {
@@ -164,6 +167,8 @@ impl Buffers {
         }
     }
 
+    /// Evicts stalled watchers until the connection has room. After [`STALL_TIME_MAX`], it also
+    /// evicts watchers that read.
     async fn evict_watchers_for(&self, activity: &Activity) {
         let _evicting = self.evicting.lock().await;
         let mut waited = Duration::ZERO;
@@ -194,12 +199,16 @@ impl Books {
     fn take_reclaims(&mut self, evicted: &[HolderId]) -> Vec<(HolderId, Reclaim)> {
         let take = |id: &HolderId| {
             let stream = self.streams.get_mut(id).expect("a holder has a stream");
-            (*id, stream.reclaim.take().expect("it is evicted once"))
+            (
+                *id,
+                stream.reclaim.take().expect("a holder is evicted once"),
+            )
         };
         evicted.iter().map(take).collect()
     }
 
-    /// Only closing a connection frees what its evicted streams leave, unless the client reads on.
+    /// Records what evicted streams leave, and closes connections if that is too much. Nothing else
+    /// frees those bytes, unless the client reads on.
     fn record_remains(&mut self, remains: Vec<(HolderId, Remains)>) {
         for (id, remains) in remains {
             // The stream may have ended meanwhile.
@@ -221,7 +230,7 @@ impl Books {
 /// Bytes buffered for a client: an unread large response or an unfinished large request.
 pub struct Memory {
     permit: Arc<Permit>,
-    /// `None` while it holds nothing.
+    /// The message's entry in the ledger, from its first bytes until its release.
     holder: Option<HolderId>,
     size: usize,
 }
@@ -235,7 +244,7 @@ impl Memory {
         }
     }
 
-    /// Adds to the message that it holds, at the expense of others if necessary. `reclaim` is called
+    /// Adds `size` bytes to the message, at the expense of others if necessary. `reclaim` is called
     /// for a message's first bytes.
     ///
     /// # Errors
@@ -258,7 +267,7 @@ impl Memory {
             size,
         };
 
-        // It is made outside of the lock, and dropped there after a refusal.
+        // The `Reclaim` is made outside of the lock, and is also dropped outside after a refusal.
         let mut reclaim = self.holder.is_none().then(reclaim);
         buffers.evict(|Books { ledger, streams }| {
             let known = streams.get(&claim.holder);
@@ -283,7 +292,7 @@ impl Memory {
         Ok(())
     }
 
-    /// The client has read or sent a piece of the message.
+    /// Notes that the client has read or sent a piece of the message.
     pub(crate) fn progress(&self) {
         if let Some(id) = self.holder {
             let buffers = self.permit.buffers();
@@ -313,7 +322,8 @@ impl Memory {
         self.size
     }
 
-    /// `None` if a watch of this connection may produce its next frame now.
+    /// Returns the wait for room, or `None` if a watch of this connection may produce its next
+    /// frame now.
     pub(crate) fn wait_for_watch(&self) -> Option<impl Future<Output = ()> + use<>> {
         let has_room = self
             .permit
@@ -323,7 +333,8 @@ impl Memory {
         Some(async move { permit.buffers().room_for_watch(permit.activity()).await })
     }
 
-    /// Closes the whole connection, for a holder whose memory nobody else can free.
+    /// Returns a [`Reclaim`] that closes the whole connection, for a holder whose memory nobody
+    /// else can free.
     pub(crate) fn disconnect(&self) -> Reclaim {
         let activity = self.permit.activity().clone();
         Box::new(move || {

@@ -1,7 +1,7 @@
 //! A clock for tests, which advances only when every task waits.
 //!
-//! tokio has one behind its feature `test-util`. That would either be part of the program, or make
-//! the tests compile tokio and all that uses it a second time.
+//! tokio has such a clock behind `test-util`. That feature would either be part of the program, or
+//! make the tests compile tokio and all that uses it a second time.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ pub(crate) fn run(test: impl Future<Output = ()> + Send + 'static) {
     outcome.unwrap();
 }
 
-/// `None` outside of [`run`].
+/// Returns the paused time, or `None` outside of [`run`].
 pub(super) fn now() -> Option<Duration> {
     CLOCK.with_borrow(|clock| Some(clock.as_ref()?.now))
 }
@@ -50,7 +50,7 @@ pub(crate) async fn sleep(length: Duration) {
     fired.await.unwrap();
 }
 
-/// `None` if `future` does not complete in time.
+/// Returns `None` if `future` does not complete in time.
 pub(crate) async fn timeout<T>(limit: Duration, future: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;

@@ -1,4 +1,4 @@
-//! Who holds a port's buffers, and whose message is dropped when they are full.
+//! Records who holds a port's buffers, and decides whose message is dropped when they are full.
 //!
 //! A holder is one large message: a response that is being sent, or a request that is arriving.
 //! Stalled holders pay first, and then those of the connection that holds most. The caller is
@@ -57,7 +57,8 @@ impl Holder {
         Duration::from_millis(self.silence_ms(now_ms)) >= patience
     }
 
-    /// Whether it yields to an equal. If all did, equals would replace each other and none finish.
+    /// Whether the holder yields to a claim of equal share. If every holder did, they would replace
+    /// each other and none would finish.
     fn had_its_chance(&self, now_ms: u64) -> bool {
         self.silence_ms(now_ms) >= QUIET_MS_MIN || self.since_ms + BUFFERED_MS_MIN <= now_ms
     }
@@ -126,8 +127,11 @@ impl Ledger {
         Ok(evicted)
     }
 
+    /// Chooses the holders that must go for a claim. A connection's share is all that it holds.
     fn victims(&self, claim: Claim, now_ms: u64) -> Result<Vec<HolderId>, NoMemory> {
-        let own = self.holders.get(&claim.holder).map_or(0, |own| own.size);
+        let claimant = self.holders.get(&claim.holder);
+        let own = claimant.map_or(0, |holder| holder.size);
+
         // A single message of any size is always allowed.
         let others_max = self.held_max.saturating_sub(own + claim.size);
         let others = self.held - own;
@@ -158,7 +162,7 @@ impl Ledger {
             .filter(|(id, holder)| **id != claim.holder && must_yield(holder))
             .collect();
         candidates.sort_by_cached_key(|(_, holder)| {
-            // A slow link can look stalled for a moment, so those that surely are come first.
+            // A slow link can look stalled for a moment, so long silences come first.
             let silence = Duration::from_millis(holder.silence_ms(now_ms));
             Reverse((
                 silence >= STALL_TIME_MAX,
@@ -261,7 +265,9 @@ impl Ledger {
                 break;
             }
             closing.push(ids[0]);
-            ids.into_iter().for_each(|id| self.release(id));
+            for id in ids {
+                self.release(id);
+            }
         }
         closing
     }
