@@ -14,4 +14,5 @@ pub mod metrics;
 pub mod names;
 pub mod quantity;
 pub mod text;
+pub mod url;
 pub mod yaml;

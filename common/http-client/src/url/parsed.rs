@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use kontiki_encodings::url::{self, check_escapes};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode, percent_encode};
 
 use super::split_port;
@@ -139,49 +140,17 @@ impl fmt::Display for Url {
 
 impl Reference {
     fn parse(text: &[u8]) -> Result<Self, &'static str> {
-        let (text, fragment) = cut(text, b'#');
-        if text.iter().any(u8::is_ascii_control) {
-            return Err("invalid control character in URL");
-        }
-        check_escapes(fragment.unwrap_or_default())?;
-
-        let (text, query) = cut(text, b'?');
-        let (scheme, rest) = match cut(text, b':') {
-            (scheme, Some(rest)) if is_scheme(scheme) => {
-                (Some(scheme.escape_ascii().to_string()), rest)
-            }
-            (first, Some(_)) if !first.contains(&b'/') => {
-                return Err("first path segment in URL cannot contain colon");
-            }
-            _ => (None, text),
-        };
-
-        let (authority, path) = match rest.strip_prefix(b"//") {
-            // Without a scheme, Go reads `///a` as a path.
-            Some(rest) if scheme.is_some() || !rest.starts_with(b"/") => {
-                let (authority, path) = rest.split_at(cut(rest, b'/').0.len());
-                (Some(host_and_port(authority)?), path)
-            }
-            _ => (None, rest),
-        };
+        let parts = url::split(text)?;
+        let lower_case = |scheme: &[u8]| String::from_utf8_lossy(scheme).to_ascii_lowercase();
+        let escaped_query = |query| percent_encode(query, QUERY).to_string();
 
         Ok(Self {
-            scheme: scheme.map(|scheme| scheme.to_ascii_lowercase()),
-            authority,
-            path: escaped_path(path)?,
-            query: query.map(|query| percent_encode(query, QUERY).to_string()),
+            scheme: parts.scheme.map(lower_case),
+            authority: parts.authority.map(host_and_port).transpose()?,
+            path: escaped_path(parts.path)?,
+            query: parts.query.map(escaped_query),
         })
     }
-}
-
-fn cut(text: &[u8], separator: u8) -> (&[u8], Option<&[u8]>) {
-    let mut parts = text.splitn(2, |byte| *byte == separator);
-    (parts.next().unwrap_or_default(), parts.next())
-}
-
-fn is_scheme(text: &[u8]) -> bool {
-    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
-    text.first().is_some_and(u8::is_ascii_alphabetic) && text.iter().all(is_allowed)
 }
 
 fn host_and_port(authority: &[u8]) -> Result<(String, Option<u16>), &'static str> {
@@ -195,19 +164,6 @@ fn host_and_port(authority: &[u8]) -> Result<(String, Option<u16>), &'static str
     let port = port.filter(|port| !port.is_empty()).map(str::parse);
     let port = port.transpose().or(Err("invalid port after host"))?;
     Ok((host.trim_matches(['[', ']']).to_owned(), port))
-}
-
-fn check_escapes(text: &[u8]) -> Result<(), &'static str> {
-    let is_escape = |after: &[u8]| {
-        after
-            .get(..2)
-            .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
-    };
-    if text.split(|byte| *byte == b'%').skip(1).all(is_escape) {
-        Ok(())
-    } else {
-        Err("invalid URL escape")
-    }
 }
 
 /// A properly escaped path stays as it is. Any other is decoded, even its `%2F`, and escaped anew.

@@ -4,37 +4,29 @@
 
 use std::net::Ipv6Addr;
 
+use kontiki_encodings::url::{self, check_escapes};
+
 /// The host with its port, which is empty for a URI such as `urn:a`. `None` if the URI is invalid.
 pub(super) fn host_and_port(uri: &str) -> Option<&str> {
-    let (uri_before_fragment, fragment) = uri.split_once('#').unwrap_or((uri, ""));
-    if uri.contains(|c: char| c.is_ascii_control()) || !has_valid_escapes(fragment) {
+    // `url::split` allows control characters in the fragment.
+    if uri.contains(|c: char| c.is_ascii_control()) {
         return None;
     }
 
-    let before_query = uri_before_fragment.split('?').next()?;
-    let (has_scheme, rest) = match before_query.split_once(':') {
-        Some((scheme, rest)) if is_scheme(scheme) => (true, rest),
-        Some((first_segment, _)) if !first_segment.contains('/') => return None,
-        _ => (false, before_query),
-    };
-    let is_opaque = has_scheme && !rest.starts_with('/');
+    let parts = url::split(uri.as_bytes()).ok()?;
+    let is_opaque =
+        parts.scheme.is_some() && parts.authority.is_none() && !parts.path.starts_with(b"/");
     if is_opaque {
         return Some("");
     }
-    if !has_valid_escapes(rest) {
-        return None;
-    }
 
-    let authority = match rest.strip_prefix("//") {
-        Some(rest) => rest.split('/').next()?,
-        None => "",
-    };
+    let authority = parts.authority.unwrap_or_default();
+    check_escapes(authority).ok()?;
+    check_escapes(parts.path).ok()?;
+
+    let authority = str::from_utf8(authority).ok()?;
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     (consists_of(user, "-._~!$&'()*+,;=:%@") && is_host_and_port(host)).then_some(host)
-}
-
-fn is_scheme(text: &str) -> bool {
-    text.starts_with(|c: char| c.is_ascii_alphabetic()) && consists_of(text, "+-.")
 }
 
 fn is_host_and_port(text: &str) -> bool {
@@ -48,14 +40,6 @@ fn is_host_and_port(text: &str) -> bool {
         None => consists_of(host, "-._~!$&'()*+,;="),
     };
     is_host && port.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-fn has_valid_escapes(text: &str) -> bool {
-    let is_escape = |after: &str| match after.as_bytes() {
-        [high, low, ..] => high.is_ascii_hexdigit() && low.is_ascii_hexdigit(),
-        _ => false,
-    };
-    text.split('%').skip(1).all(is_escape)
 }
 
 /// Whether `text` has only letters, digits and `others`.
