@@ -4,7 +4,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::apps_v1;
 use serde_json::{Value, json};
 
-use super::workload;
+use super::workload::{self, Validator};
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::{self, immutable, none_negative, not_negative};
 use crate::catalog::json_fields::{
@@ -103,8 +103,7 @@ impl Strategy for DaemonSet {
         workload::pods(
             spec.selector(),
             spec.template(),
-            "DaemonSet",
-            "daemonset",
+            Validator::DaemonSet,
             &mut errors,
         );
         not_negative(

@@ -4,7 +4,7 @@ use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{self, apps_v1, autoscaling_v1};
 use serde_json::{Value, json};
 
-use super::workload;
+use super::workload::{self, Validator};
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::{self, immutable, not_negative};
 use crate::catalog::json_fields::{keep_field, object_mut, same, set_default, set_default_zero};
@@ -81,12 +81,10 @@ impl Strategy for Deployment {
         let spec = deployment.spec();
 
         not_negative(spec.replicas(), "spec.replicas", &mut errors);
-        // Upstream validates the template as a ReplicaSet's, and its messages say so.
         workload::pods(
             spec.selector(),
             spec.template(),
-            "ReplicaSet",
-            "deployment",
+            Validator::ReplicaSet,
             &mut errors,
         );
         update_strategy(spec.strategy(), &mut errors);

@@ -4,9 +4,9 @@ use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{apps_v1, autoscaling_v1};
 use serde_json::{Value, json};
 
-use super::workload;
+use super::workload::{self, Validator};
 use crate::catalog::core::pod_template;
-use crate::catalog::field_rules::{immutable, none_negative, not_negative};
+use crate::catalog::field_rules::{immutable, not_negative};
 use crate::catalog::json_fields::{object_mut, set_default};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, label_selector, name_cell, scale};
@@ -52,12 +52,10 @@ impl Strategy for ReplicaSet {
             "spec.minReadySeconds",
             &mut errors,
         );
-        // Upstream's message names the wrong kind.
         workload::pods(
             spec.selector(),
             spec.template(),
-            "ReplicaSet",
-            "deployment",
+            Validator::ReplicaSet,
             &mut errors,
         );
         errors
@@ -79,21 +77,12 @@ impl Strategy for ReplicaSet {
             ("readyReplicas", status.ready_replicas()),
             ("availableReplicas", status.available_replicas()),
         ];
+        let others = [
+            ("observedGeneration", Some(status.observed_generation())),
+            ("terminatingReplicas", status.terminating_replicas()),
+        ];
 
-        let mut errors = Vec::new();
-        not_negative(status.replicas(), "status.replicas", &mut errors);
-        none_negative(parts, "status", &mut errors);
-        not_negative(
-            status.observed_generation(),
-            "status.observedGeneration",
-            &mut errors,
-        );
-        not_negative(
-            status.terminating_replicas(),
-            "status.terminatingReplicas",
-            &mut errors,
-        );
-        workload::parts_of(status.replicas(), &parts, &mut errors);
+        let mut errors = workload::counters(status.replicas(), &parts, &others);
         workload::available_are_ready(
             status.available_replicas(),
             status.ready_replicas(),

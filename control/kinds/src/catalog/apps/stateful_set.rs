@@ -5,9 +5,9 @@ use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{apps_v1, autoscaling_v1, core_v1};
 use serde_json::{Value, json};
 
-use super::workload;
+use super::workload::{self, Validator};
 use crate::catalog::core::{persistent_volume_claim as claim, pod_template};
-use crate::catalog::field_rules::{immutable, none_negative, not_negative};
+use crate::catalog::field_rules::{immutable, not_negative};
 use crate::catalog::json_fields::{items_mut, object_mut, remove, set_default, set_default_zero};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, checks};
 use crate::catalog::{age_cell, int_or_percent, name_cell, scale};
@@ -113,8 +113,7 @@ impl Strategy for StatefulSet {
         workload::pods(
             spec.selector(),
             core_v1::PodTemplateSpec::of(&with_claims(spec)),
-            "StatefulSet",
-            "statefulset",
+            Validator::StatefulSet,
             &mut errors,
         );
         errors
@@ -175,21 +174,12 @@ impl Strategy for StatefulSet {
             ("updatedReplicas", status.updated_replicas()),
             ("availableReplicas", status.available_replicas()),
         ];
+        let others = [
+            ("observedGeneration", Some(status.observed_generation())),
+            ("collisionCount", status.collision_count()),
+        ];
 
-        let mut errors = Vec::new();
-        not_negative(status.replicas(), "status.replicas", &mut errors);
-        none_negative(parts, "status", &mut errors);
-        not_negative(
-            status.observed_generation(),
-            "status.observedGeneration",
-            &mut errors,
-        );
-        not_negative(
-            status.collision_count(),
-            "status.collisionCount",
-            &mut errors,
-        );
-        workload::parts_of(status.replicas(), &parts, &mut errors);
+        let mut errors = workload::counters(status.replicas(), &parts, &others);
         workload::available_are_ready(
             status.available_replicas(),
             status.ready_replicas(),

@@ -6,32 +6,47 @@ use kontiki_schema::typed::{apps_v1, core_v1, meta_v1};
 use serde_json::Value;
 
 use crate::catalog::core::pod_template;
+use crate::catalog::field_rules::{none_negative, not_negative};
 use crate::catalog::{label_selector, scale};
 
-/// Validates `spec.selector` and the template, for a `controller` such as `ReplicaSet`. `word` is
-/// how the message about empty selectors calls it.
+/// Upstream's validators of a selector and a template, which report bad selectors differently.
+#[derive(Clone, Copy, PartialEq)]
+#[allow(clippy::enum_variant_names, reason = "they are the names of kinds")]
+pub(super) enum Validator {
+    /// Upstream also validates a Deployment as a ReplicaSet, and its messages say so.
+    ReplicaSet,
+    StatefulSet,
+    DaemonSet,
+}
+
+/// Validates `spec.selector` and the template.
 pub(super) fn pods(
     selector: meta_v1::LabelSelector<'_>,
     template: core_v1::PodTemplateSpec<'_>,
-    controller: &str,
-    word: &str,
+    validator: Validator,
     errors: &mut Vec<FieldError>,
 ) {
+    let (kind, kind_of_empty_selector) = match validator {
+        // Upstream's message names the wrong kind.
+        Validator::ReplicaSet => ("ReplicaSet", "deployment"),
+        Validator::StatefulSet => ("StatefulSet", "statefulset"),
+        Validator::DaemonSet => ("DaemonSet", "daemonset"),
+    };
+
     let selector = selector.json();
     let malformed = label_selector::errors(selector, "spec.selector");
     let usable = malformed.is_empty();
     errors.extend(malformed);
-    // Upstream has a validator for each kind, and they report bad selectors differently.
     if !selector.is_object() {
-        if controller != "DaemonSet" {
+        if validator != Validator::DaemonSet {
             errors.push(FieldError::required("spec.selector", ""));
         }
     } else if label_selector::is_empty(selector) {
-        let detail = format!("empty selector is invalid for {word}");
+        let detail = format!("empty selector is invalid for {kind_of_empty_selector}");
         errors.push(FieldError::invalid("spec.selector", selector, &detail));
     }
 
-    if !usable && controller == "ReplicaSet" {
+    if !usable && validator == Validator::ReplicaSet {
         errors.push(FieldError::invalid(
             "spec.selector",
             selector,
@@ -39,7 +54,7 @@ pub(super) fn pods(
         ));
         return;
     }
-    if !usable && controller == "StatefulSet" {
+    if !usable && validator == Validator::StatefulSet {
         let mut error = FieldError::invalid("spec.selector", selector, "");
         // This error has no detail, so it needs no separator either.
         error.message.truncate(error.message.len() - ": ".len());
@@ -50,7 +65,7 @@ pub(super) fn pods(
         errors.push(pod_template::not_selected(template));
     }
     pod_template::validate(template, "spec.template", errors);
-    pod_template::runs_forever(template, controller, errors);
+    pod_template::runs_forever(template, kind, errors);
 }
 
 /// The Scale of a workload. All have their selector where a ReplicaSet has it.
@@ -62,6 +77,21 @@ pub(super) fn scale(object: &Value) -> Value {
 /// `1/3`: ready and desired pods.
 pub(super) fn ready(ready: i64, desired: Option<i64>) -> Value {
     format!("{ready}/{}", desired.unwrap_or(0)).into()
+}
+
+/// Validates the counters in the status of a ReplicaSet or a StatefulSet. None may be negative, and
+/// the `parts` may not exceed `replicas`.
+pub(super) fn counters(
+    replicas: i64,
+    parts: &[(&str, i64)],
+    others: &[(&str, Option<i64>)],
+) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    not_negative(replicas, "status.replicas", &mut errors);
+    none_negative(parts.iter().copied(), "status", &mut errors);
+    none_negative(others.iter().copied(), "status", &mut errors);
+    parts_of(replicas, parts, &mut errors);
+    errors
 }
 
 /// None of these counters of the status may exceed its `replicas`.
