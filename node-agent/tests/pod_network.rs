@@ -75,7 +75,7 @@ fn pods_reach_each_other_directly_and_through_tunnels() {
         assert_eq!(
             from.routes()
                 .contains(&format!("{} via {}", to.range, to.address)),
-            from.link == to.link
+            from.link.gateway() == to.link.gateway()
         );
     }
 }
@@ -217,7 +217,8 @@ fn pods_cannot_forge_packets_of_others() {
         "a pod has sent a packet through its own node"
     );
 
-    site.inside_router(send.clone());
+    // This thread runs on the router.
+    send();
     assert_eq!(
         victim.recv(&mut received).map_err(|error| error.kind()),
         Err(std::io::ErrorKind::WouldBlock),

@@ -16,6 +16,7 @@ use crate::verdict::Verdict;
 /// Git pathspecs of what the node agent and its suites are built from and run by.
 pub const NODE_AGENT: &[&str] = &[
     "node-agent",
+    "benches/load",
     "common",
     "xtask",
     ".cargo",

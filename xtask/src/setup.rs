@@ -106,7 +106,7 @@ pub const BROWSER: Needs = Needs {
 };
 /// Needed for `vm-test`.
 pub const VM: Needs = Needs {
-    packages: &[COMPILERS, &[BUSYBOX, QEMU, MKE2FS]],
+    packages: &[COMPILERS, &[BUSYBOX, QEMU, MKE2FS, IP]],
     pinned: &[],
 };
 /// Needed for `systemd-test`.

@@ -1,5 +1,6 @@
 //! A network whose links can be cut: each member in its own network namespace, joined by a bridge
-//! in another, from which the benchmark connects.
+//! in another, from which the benchmark connects. The simulated machines of all tests in Rust are
+//! on such a network too.
 //!
 //! The namespaces have no names and no route to the host's network, so addresses cannot collide,
 //! and they disappear with their processes and descriptors, however the benchmark ends.
@@ -7,7 +8,7 @@
 use std::fs::File;
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -15,6 +16,9 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::disk::run;
 use crate::namespace::{self, Kind};
+
+/// The bridge of subnet 0, to which [`Network::link`] connects.
+const BRIDGE: &str = "bridge";
 
 /// # Errors
 /// When the program that sets up the network is missing.
@@ -48,11 +52,7 @@ impl Network {
         let home = Home(home);
         enter(&hub).context("cannot enter a network namespace")?;
 
-        // With a fixed address: a bridge without one changes it with its ports, and neighbours lose
-        // it.
-        ip("link add bridge address 02:00:00:00:00:01 type bridge")?;
-        ip(&format!("address add {}/24 dev bridge", address(1)))?;
-        ip("link set bridge up")?;
+        add_bridge(BRIDGE, 0)?;
         Ok(Self {
             links: 0,
             _home: home,
@@ -61,15 +61,29 @@ impl Network {
 
     /// A namespace for one more member.
     pub fn link(&mut self) -> Result<Link> {
+        self.connect(BRIDGE, 0)
+    }
+
+    /// Works like [`Network::link`], but gives the member a bridge and a subnet of its own. Others
+    /// reach it only if the bridges' namespace forwards packets.
+    pub fn distant_link(&mut self) -> Result<Link> {
+        let subnet = self.links + 1;
+        let bridge = format!("{BRIDGE}{subnet}");
+
+        add_bridge(&bridge, subnet)?;
+        self.connect(&bridge, subnet)
+    }
+
+    fn connect(&mut self, bridge: &str, subnet: u8) -> Result<Link> {
         let port = format!("m{}", self.links);
-        let address = address(self.links + 2);
+        let address = address(subnet, self.links + 2);
         self.links += 1;
 
         let namespace =
             namespace::new(Kind::Network).context("cannot create a network namespace")?;
         let path = namespace::path(&namespace);
         ip(&format!(
-            "link add {port} master bridge type veth peer name eth0 netns {path}"
+            "link add {port} master {bridge} type veth peer name eth0 netns {path}"
         ))?;
         ip(&format!("link set {port} up"))?;
 
@@ -88,8 +102,18 @@ impl Network {
     }
 }
 
-fn address(host: u8) -> Ipv4Addr {
-    Ipv4Addr::new(10, 0, 0, host)
+fn add_bridge(name: &str, subnet: u8) -> Result<()> {
+    // A bridge without a fixed address changes it with its ports, and neighbours lose it.
+    let hardware_address = format!("02:00:00:00:{subnet:02x}:01");
+    ip(&format!(
+        "link add {name} address {hardware_address} type bridge"
+    ))?;
+    ip(&format!("address add {}/24 dev {name}", address(subnet, 1)))?;
+    ip(&format!("link set {name} up"))
+}
+
+fn address(subnet: u8, host: u8) -> Ipv4Addr {
+    Ipv4Addr::new(10, 0, subnet, host)
 }
 
 fn ip(arguments: &str) -> Result<()> {
@@ -104,6 +128,12 @@ pub struct Link {
 }
 
 impl Link {
+    /// The address of the member's bridge.
+    pub fn gateway(&self) -> Ipv4Addr {
+        let [_, _, subnet, _] = self.address.octets();
+        address(subnet, 1)
+    }
+
     /// Drops packets in both directions, without an error at either end. Call from the thread that
     /// is in the bridge's namespace.
     pub fn cut(&self) -> Result<()> {
@@ -136,20 +166,24 @@ impl Link {
             .context("cannot filter packets")
     }
 
-    /// Runs `work` in the member's namespace, on a separate thread so that the caller never changes
-    /// its own.
+    /// Runs `work` [`inside`] the member's namespace.
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-        let entered = || {
-            enter(&self.namespace)?;
-            work()
-        };
-        std::thread::scope(|scope| {
-            scope
-                .spawn(entered)
-                .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
+        inside(&self.namespace, work)?
     }
+}
+
+/// Runs `work` in a network namespace, on a separate thread so that the caller never changes its
+/// own.
+pub fn inside<T: Send>(
+    namespace: impl AsFd + Send,
+    work: impl FnOnce() -> T + Send,
+) -> io::Result<T> {
+    std::thread::scope(|scope| {
+        scope
+            .spawn(|| enter(namespace).map(|()| work()))
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// Returns the thread to the namespace it came from.
@@ -169,7 +203,7 @@ fn namespaces() -> io::Result<(OwnedFd, OwnedFd)> {
     ))
 }
 
-fn enter(namespace: &OwnedFd) -> io::Result<()> {
+fn enter(namespace: impl AsFd) -> io::Result<()> {
     Ok(move_into_link_name_space(
         namespace.as_fd(),
         Some(LinkNameSpaceType::Network),

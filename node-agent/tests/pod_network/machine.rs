@@ -3,18 +3,17 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::net::{IpAddr, TcpListener};
-use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use kontiki_bench::netns::{self, Link};
 use kontiki_node_agent::config::Mode;
 use kontiki_node_agent::network::routes::kernel::{Links, PodRoutes};
 use kontiki_node_agent::network::routes::table::{Node, OwnNode, routes};
 use kontiki_node_agent::network::routes::{Network, Networks};
 use kontiki_node_agent::runtime::plan::Sandbox;
-use kontiki_node_agent::runtime::{Netlink, Runtime, RuntimeConfig, unshare_network_of_thread};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use kontiki_node_agent::runtime::{Runtime, RuntimeConfig};
 
 use crate::support::sandbox;
 
@@ -23,55 +22,40 @@ pub const PORT: u16 = 7000;
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-/// Three machines and a router.
+/// Three machines and a router. The test's thread runs on the router.
 pub struct Site {
     pub machines: [Machine; 3],
-    router: File,
     mode: Mode,
+    _router: netns::Network,
 }
 
 pub struct Machine {
     pub name: &'static str,
-    /// Number of the link to which the machine is connected.
-    pub link: u8,
+    pub link: Link,
     pub address: IpAddr,
     pub range: Network,
     ranges: Networks,
     pub pod: IpAddr,
     pub pod_ipv6: IpAddr,
     sandbox: Sandbox,
-    network: File,
     config: RuntimeConfig,
     executor: Option<tokio::runtime::Runtime>,
 }
 
 impl Site {
     pub fn build(mode: Mode) -> Self {
-        let router = new_network();
-        in_network(&router, || {
-            std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
-            for link in [1, 2] {
-                let mut netlink = Netlink::open().unwrap();
-                netlink
-                    .create_bridge(&format!("link{link}"), [2, 0, 0, 0, 0, link])
-                    .unwrap();
-                let index = netlink.index(&format!("link{link}")).unwrap().unwrap();
-                netlink
-                    .add_address(index, IpAddr::from([192, 168, link, 1]), 24)
-                    .unwrap();
-                netlink.set_up(index).unwrap();
-            }
-        });
-        let machine = |name, link, host| Machine::connect(&router, name, link, host);
+        let mut router = netns::Network::enter().unwrap();
+        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
+
         let machines = [
-            machine("first", 1, 2),
-            machine("second", 1, 3),
-            machine("third", 2, 4),
+            Machine::boot("first", router.link().unwrap()),
+            Machine::boot("second", router.link().unwrap()),
+            Machine::boot("third", router.distant_link().unwrap()),
         ];
         Self {
             machines,
-            router,
             mode,
+            _router: router,
         }
     }
 
@@ -118,24 +102,11 @@ impl Site {
             .flat_map(|from| self.machines.iter().map(move |to| (from, to)));
         pairs.filter(|(from, to)| from.name != to.name)
     }
-
-    pub fn inside_router<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        in_network(&self.router, work)
-    }
 }
 
 impl Machine {
-    fn connect(router: &File, name: &'static str, link: u8, host: u8) -> Self {
-        let (network, address) = (new_network(), IpAddr::from([192, 168, link, host]));
-        in_network(router, || {
-            let mut netlink = Netlink::open().unwrap();
-            let bridge = netlink.index(&format!("link{link}")).unwrap().unwrap();
-            netlink
-                .create_veth(name, bridge, "eth0", network.as_fd())
-                .unwrap();
-            let port = netlink.index(name).unwrap().unwrap();
-            netlink.set_up(port).unwrap();
-        });
+    fn boot(name: &'static str, link: Link) -> Self {
+        let [.., host] = link.address.octets();
         let ranges: Networks = format!("10.244.{host}.0/24,fd00:{host}::/64")
             .parse()
             .unwrap();
@@ -151,14 +122,12 @@ impl Machine {
             cni: None,
             shim_command: Some(vec![env!("CARGO_BIN_EXE_kontiki-shim").to_owned()]),
         };
-        let (executor, sandbox) = in_network(&network, || {
+
+        let start_pod = || {
             // As strict as some distributions are.
             std::fs::write("/proc/sys/net/ipv4/conf/all/rp_filter", "1").unwrap();
-            let mut netlink = Netlink::open().unwrap();
-            let interface = netlink.index("eth0").unwrap().unwrap();
-            netlink.add_address(interface, address, 24).unwrap();
-            netlink.set_up(interface).unwrap();
-            busybox(&format!("ip route add default via 192.168.{link}.1"));
+            add_default_route(&link);
+
             // Its threads stay in this network.
             let executor = tokio::runtime::Builder::new_multi_thread()
                 .worker_threads(1)
@@ -170,19 +139,19 @@ impl Machine {
                 runtime.set_pod_cidr(ranges).await.unwrap();
                 runtime.create_sandbox(sandbox(name)).await.unwrap()
             });
-            (executor, sandbox)
-        });
-        let (range, pod, pod_ipv6) = (ranges.ipv4, sandbox.ip.unwrap(), sandbox.second_ip.unwrap());
+            Ok((executor, sandbox))
+        };
+        let (executor, sandbox) = link.inside(start_pod).unwrap();
+
         let machine = Self {
             name,
+            address: link.address.into(),
             link,
-            address,
-            range,
+            range: ranges.ipv4,
             ranges,
-            pod,
-            pod_ipv6,
+            pod: sandbox.ip.unwrap(),
+            pod_ipv6: sandbox.second_ip.unwrap(),
             sandbox,
-            network,
             config,
             executor: Some(executor),
         };
@@ -207,14 +176,12 @@ impl Machine {
     }
 
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        in_network(&self.network, work)
+        self.link.inside(|| Ok(work())).unwrap()
     }
 
     pub fn inside_pod<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        in_network(
-            &File::open(format!("/proc/{}/ns/net", self.sandbox.shim_pid)).unwrap(),
-            work,
-        )
+        let namespace = File::open(format!("/proc/{}/ns/net", self.sandbox.shim_pid)).unwrap();
+        netns::inside(namespace, work).unwrap()
     }
 
     pub fn wireguard_key(&self) -> std::io::Result<[u8; 32]> {
@@ -237,23 +204,20 @@ impl Machine {
     /// Takes the machine's interface down and up again.
     pub fn flap(&self) {
         self.inside(|| {
-            let mut netlink = Netlink::open().unwrap();
-            let interface = netlink.index("eth0").unwrap().unwrap();
-            netlink.set_down(interface).unwrap();
-            netlink.set_up(interface).unwrap();
-            busybox(&format!("ip route add default via 192.168.{}.1", self.link));
+            busybox("ip link set eth0 down");
+            busybox("ip link set eth0 up");
+            add_default_route(&self.link);
         });
     }
 }
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        let (executor, config, has_failed) = (
-            self.executor.take(),
-            self.config.clone(),
-            std::thread::panicking(),
-        );
-        in_network(&self.network, || {
+        let executor = self.executor.take();
+        let config = self.config.clone();
+        let has_failed = std::thread::panicking();
+
+        self.inside(|| {
             executor.unwrap().block_on(async {
                 let runtime = Runtime::open(config).await.unwrap();
                 for pod in runtime.recover().await.unwrap() {
@@ -268,28 +232,8 @@ impl Drop for Machine {
     }
 }
 
-fn new_network() -> File {
-    let create = || {
-        unshare_network_of_thread().unwrap();
-        let mut netlink = Netlink::open().unwrap();
-        let loopback = netlink.index("lo").unwrap().unwrap();
-        netlink.set_up(loopback).unwrap();
-        File::open("/proc/thread-self/ns/net").unwrap()
-    };
-    std::thread::spawn(create).join().unwrap()
-}
-
-fn in_network<T: Send>(network: &File, work: impl FnOnce() -> T + Send) -> T {
-    let enter = || {
-        move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
-        work()
-    };
-    std::thread::scope(|scope| {
-        scope
-            .spawn(enter)
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
+fn add_default_route(link: &Link) {
+    busybox(&format!("ip route add default via {}", link.gateway()));
 }
 
 fn busybox(arguments: &str) -> String {

@@ -1,4 +1,4 @@
-//! The programs that the agent calls in the virtual machine, and the modules behind them.
+//! The programs that the agent and its suites call in the virtual machine, and their modules.
 
 use std::path::{Path, PathBuf};
 
@@ -16,11 +16,12 @@ const UNPACKED: [&str; 5] = [
     "libisns0",
 ];
 /// These programs come from those packages, or else from this machine.
-const PROGRAMS: [&str; 8] = [
+const PROGRAMS: [&str; 9] = [
     "apparmor_parser",
     "blkid",
     "fsck",
     "fsck.ext4",
+    "ip",
     "iscsiadm",
     "iscsid",
     "mke2fs",
