@@ -26,6 +26,7 @@ from cilium import Cilium
 from cluster import CGROUPS, AddOn, output, started
 from flux import Flux
 from harness import kubectl, remove_cgroup
+from isolation import isolated
 from kyverno import Kyverno
 from multus import Multus
 from nvidia import Nvidia
@@ -92,7 +93,7 @@ def main():
             images = [image for add_on in setup.add_ons(wanted) for image in add_on.images()]
             build.archive(cache, [build.ENV, *images], setup.archive(cache))
 
-        with machine.isolated(__file__, *arguments, "--inside"):
+        with isolated(__file__, *arguments, "--inside"):
             return 0
     finally:
         for setup in setups:

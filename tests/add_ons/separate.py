@@ -5,6 +5,7 @@ as /var/lib/kubelet and /etc/cni/net.d, so here each machine has all namespaces 
 """
 
 import os
+import shlex
 import signal
 import subprocess
 import tempfile
@@ -13,65 +14,36 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
+import isolation
 from cluster import CGROUPS, output
 from harness import print_logs, shell, succeeds, wait_for
+from isolation import OWN_STATE, bridge, overlays
 
 BRIDGE = "machines"
 NETWORK = "198.51.100"
+GATEWAY = f"{NETWORK}.1"
 BOOT = Path(__file__).resolve().parent / "boot.sh"
+# What add-ons install on a machine stays in its home.
+OWN_FILES = overlays("etc", "opt", "usr") + OWN_STATE
 JOIN_CGROUP = """
 for hierarchy in $(findmnt -nl -t cgroup,cgroup2 -o target); do echo 0 >$hierarchy/$0/cgroup.procs; done
 exec "$@"
 """
 
 
-class Machine:
-    """Its first process stays until `power_off`, and ends all others with it."""
+class Machine(isolation.Machine):
+    """A machine with a cgroup namespace, and with Kontiki as its only service."""
 
     def __init__(self, name: str, number: int, scratch: Path) -> None:
-        self.name = name
-        self.address = f"{NETWORK}.{number}"
-        self.directory = scratch / name
+        super().__init__(name, f"{NETWORK}.{number}", scratch / name)
         self.cgroup = f"kontiki-add-ons-{scratch.name}-{name}"
         self.log = scratch / f"{name}.log"
-        self.unshare: subprocess.Popen[bytes] | None = None
 
-    def boot(self) -> None:
-        self.directory.mkdir()
-        unshare = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        command = [*unshare, "sh", str(BOOT), self.name, self.cgroup]
-        self.unshare = subprocess.Popen(command, cwd=self.directory, stdout=subprocess.PIPE, start_new_session=True)
-        assert self.unshare.stdout and self.unshare.stdout.readline(), f"{self.name} does not boot"
-        self.init = only_child(self.unshare.pid)
-
-        shell(f"ip link add {self.name} up master {BRIDGE} type veth peer name eth0 netns {self.init}")
-        self.run(f"""ip link set lo up; ip link set eth0 up; ip address add {self.address}/24 dev eth0
-            ip route add default via {NETWORK}.1""")
-
-    def power_off(self) -> None:
-        if self.unshare:
-            self.unshare.kill()
-            self.unshare.wait()
-        # The kernel would remove it too, but later.
-        succeeds("ip", "link", "delete", self.name)
-
-    def command(self, *words: str | Path) -> list[str]:
-        return ["nsenter", f"--target={self.init}", "--all", *map(str, words)]
-
-    def run(self, script: str) -> None:
-        subprocess.run(self.command("sh", "-ec", script), check=True)
-
-    def start(self, *words: str | Path) -> None:
-        """Starts the machine's service, in the machine's cgroup."""
-        self.service = words
-        command = ["sh", "-ec", JOIN_CGROUP, self.cgroup, *self.command(*words)]
-        with self.log.open("a") as log:
-            self.nsenter = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
-
-    def kill(self) -> None:
-        """Kills the machine's service."""
-        os.kill(only_child(self.nsenter.pid), signal.SIGKILL)
-        self.nsenter.wait()
+    def start_kontiki(self, *words: str | Path) -> None:
+        self.words = words
+        # A process cannot join the machine's cgroup once it has entered the machine's cgroup namespace.
+        join = ["sh", "-ec", JOIN_CGROUP, self.cgroup]
+        self.start("kontiki", f"exec {shlex.join(map(str, words))}", self.log, launcher=join)
 
 
 class Machines:
@@ -91,9 +63,9 @@ class Machines:
         assert old, "no server leads"
         other = next(server for server in self.servers if server is not old)
 
-        old.kill()
+        old.stop("kontiki", signal.SIGKILL)
         wait_for("another leader", lambda: self.leader(other) not in (None, old))
-        old.start(*old.service)
+        old.start_kontiki(*old.words)
         wait_for(old.name, lambda: is_ready(old))
 
 
@@ -110,11 +82,14 @@ def started(program: Path, archive: Path, nodes: int, flags: list[str], network:
         print(*(machine.cgroup for machine in machines), file=cgroups)
 
     with ExitStack() as stack:
-        shell(f"ip link add {BRIDGE} up type bridge; ip address add {NETWORK}.1/24 dev {BRIDGE}")
+        shell(bridge(BRIDGE, GATEWAY))
         stack.callback(shell, f"ip link delete {BRIDGE}")
         for machine in machines:
+            # The kernel would remove the link too, but later.
+            stack.callback(succeeds, "ip", "link", "delete", machine.name)
             stack.callback(machine.power_off)
-            machine.boot()
+            machine.boot(f'{OWN_FILES}exec sh {shlex.quote(str(BOOT))} {machine.cgroup} "$@"')
+            machine.connect(BRIDGE, GATEWAY)
 
         try:
             start_servers(cluster, flags, scratch)
@@ -127,15 +102,15 @@ def started(program: Path, archive: Path, nodes: int, flags: list[str], network:
 
 def start_servers(cluster: Machines, flags: list[str], scratch: Path) -> None:
     first, *others = cluster.servers
-    kubeconfig, written = scratch / "kubeconfig", first.directory / "lib/kontiki/server/admin.kubeconfig"
+    kubeconfig, written = scratch / "kubeconfig", first.home / "lib/kontiki/server/admin.kubeconfig"
     os.environ.update(KUBECONFIG=str(kubeconfig), KUBECACHEDIR=str(scratch / "cache"))
-    first.start(cluster.program, "server", *flags)
+    first.start_kontiki(cluster.program, "server", *flags)
     wait_for("a kubeconfig", written.exists)
     kubeconfig.write_text(written.read_text().replace("127.0.0.1", first.address))
     wait_for(first.name, partial(is_ready, first))
 
     for server in others:
-        server.start(cluster.program, "server", *join_flags(cluster, "server"))
+        server.start_kontiki(cluster.program, "server", *join_flags(cluster, "server"))
         wait_for(server.name, partial(is_ready, server))
 
 
@@ -143,7 +118,7 @@ def start_nodes(cluster: Machines, archive: Path, network: str) -> None:
     # The disk is the developer's, whose other files should not stop pods or remove images.
     flags = ["--eviction-hard=memory.available<100Mi", "--image-gc-high-threshold=100", "--lease-duration=40"]
     for node in cluster.nodes:
-        node.start(cluster.program, "node-agent", *join_flags(cluster, "agent"), f"--network={network}", *flags)
+        node.start_kontiki(cluster.program, "node-agent", *join_flags(cluster, "agent"), f"--network={network}", *flags)
 
     for node in cluster.nodes:
         wait_for(node.name, partial(succeeds, "kubectl", "get", f"node/{node.name}"))
@@ -163,7 +138,3 @@ def url(server: Machine) -> str:
 
 def is_ready(server: Machine) -> bool:
     return bool(succeeds("kubectl", f"--server={url(server)}", "get", "--raw=/readyz"))
-
-
-def only_child(pid: int) -> int:
-    return int(subprocess.check_output(["pgrep", "--parent", str(pid)]))

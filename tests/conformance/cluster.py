@@ -1,8 +1,8 @@
 """Three servers and two nodes on simulated machines that have no way out.
 
 A machine has its own network, host name, processes and state directories, so Kontiki runs with its default flags. The
-exception is `--cgroup-parent`, since the nodes share a kernel. Call `start` in the first process of new network, mount
-and PID namespaces: everything ends with that process.
+exception is `--cgroup-parent`, since the nodes share a kernel. Call `start` in a script that the harness's `isolated`
+has started: everything ends with that script.
 """
 
 import os
@@ -16,7 +16,7 @@ from pathlib import Path
 
 import services
 from harness import shell
-from isolation import bridge, cable, interface
+from isolation import Machine, bridge
 
 NETWORK = "198.51.100"
 GATEWAY = f"{NETWORK}.1"
@@ -29,6 +29,11 @@ KONTIKI = SHARED / "kontiki"
 KUBELET = SHARED / "kubelet"
 KUBECONFIG = SHARED / "disks/server-1/kontiki/server/admin.kubeconfig"
 START_TIMEOUT_S = 180
+BRIDGE = "lan"
+PROTECT_ROOT = """
+for directory in /tmp /var/log /run/kontiki /run/cdi; do mount -t tmpfs tmpfs $directory; done
+mount -o remount,bind,ro /
+"""
 
 
 def start(kontiki: Path, tools: Path, scratch: Path, logs: Path, cgroup: str) -> None:
@@ -39,7 +44,7 @@ def start(kontiki: Path, tools: Path, scratch: Path, logs: Path, cgroup: str) ->
         mount --bind {shlex.quote(str(tools))} {SHARED}/tools
         mount --bind {shlex.quote(str(scratch))} {SHARED}/disks
     """)
-    shell(bridge("lan", GATEWAY))
+    shell(bridge(BRIDGE, GATEWAY))
     shutil.copy(kontiki, KONTIKI)
     KUBELET.symlink_to(KONTIKI)
     # With systemd-resolved, it links to a file in the /run that has just been covered.
@@ -52,83 +57,59 @@ def start(kontiki: Path, tools: Path, scratch: Path, logs: Path, cgroup: str) ->
         KUBECONFIG=str(KUBECONFIG), KUBECACHEDIR=os.devnull, PATH=f"{SHARED}/tools/bin:{os.environ['PATH']}"
     )
 
+    # Each run starts its logs anew.
+    for name in SERVERS | NODES:
+        (logs / f"{name}.log").unlink(missing_ok=True)
+
     for name, address in SERVERS.items():
-        plug_in(name, address)
-        # Three logs on one disk would measure that disk.
-        shell(f"mount -t tmpfs tmpfs {SHARED}/disks/{name}")
-        flags = joining("server") if KUBECONFIG.exists() else []
-        boot(name, logs, f"mount --bind {SHARED}/disks/{name} /var/lib", [KONTIKI, "server", *flags])
-        wait_for(
-            name, "kubectl", "get", "--raw=/readyz", f"--server=https://{address}:6443", f"--kubeconfig={KUBECONFIG}"
-        )
+        start_server(name, address, logs)
     for name, address in NODES.items():
-        plug_in(name, address)
-        spawn(
-            name,
-            logs / f"{name}-services.log",
-            sys.executable,
-            "-B",
-            services.__file__,
-            SHARED / "tools/registry",
-            address,
-        )
-        boot(
-            name,
-            logs,
-            node_setup(name, address),
-            [KUBELET, "node-agent", *joining("agent"), f"--cgroup-parent={cgroup}-{name}"],
-        )
+        start_node(name, address, logs, cgroup)
     wait_for("the nodes", "kubectl", "wait", "--for=condition=Ready", *(f"node/{name}" for name in NODES))
 
 
-def node_setup(name: str, address: str) -> str:
-    """A disk of its own keeps the node's evictions independent of how full this machine is. Specs write to host paths."""
+def start_server(name: str, address: str, logs: Path) -> None:
     disk = SHARED / "disks" / name
-    return f"""
-        truncate --size=40G {disk}/image
-        mkfs.ext4 -q -O ^has_journal {disk}/image
-        mount -o loop {disk}/image /var/lib
-        echo nameserver {address} > {disk}/resolv.conf
-        mount --bind {disk}/resolv.conf /etc/resolv.conf
+    # Three logs on one disk would measure that disk.
+    shell(f"mkdir {disk}; mount -t tmpfs tmpfs {disk}")
+    server = boot(name, address, f"mount --bind {disk} /var/lib")
+
+    flags = joining("server") if KUBECONFIG.exists() else ""
+    server.start("kontiki", f"exec {KONTIKI} server {flags}", logs / f"{name}.log")
+    wait_for(name, "kubectl", "get", "--raw=/readyz", f"--server=https://{address}:6443", f"--kubeconfig={KUBECONFIG}")
+
+
+def start_node(name: str, address: str, logs: Path, cgroup: str) -> None:
+    # A disk of its own keeps the node's evictions independent of how full this machine is. Specs write to host paths.
+    setup = f"""
+        truncate --size=40G image
+        mkfs.ext4 -q -O ^has_journal image
+        mount -o loop image /var/lib
+        echo nameserver {address} > resolv.conf
+        mount --bind resolv.conf /etc/resolv.conf
     """
+    node = boot(name, address, setup)
+
+    # The node's own /tmp may hide the script.
+    serve = node.in_network(sys.executable, "-B", services.__file__, SHARED / "tools/registry", address)
+    with (logs / f"{name}-services.log").open("w") as log:
+        subprocess.Popen(serve, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    flags = f"{joining('agent')} --cgroup-parent={cgroup}-{name}"
+    node.start("kontiki", f"exec {KUBELET} node-agent {flags}", logs / f"{name}.log")
 
 
-def plug_in(name: str, address: str) -> None:
-    shell(f"""
-        mkdir {SHARED}/disks/{name}
-        ip netns add {name}
-        {cable("lan", name, name)}
-    """)
-    subprocess.run(["nsenter", f"--net=/run/netns/{name}", "sh", "-ec", interface(address, GATEWAY)], check=True)
+def boot(name: str, address: str, setup: str) -> Machine:
+    machine = Machine(name, address, SHARED / "disks" / name, {"PATH": os.environ["PATH"]})
+    # Nobody holds on to the machine. It ends with the script's PID namespace all the same.
+    machine.boot(setup + PROTECT_ROOT, keep=True)
+    machine.connect(BRIDGE, GATEWAY)
+    return machine
 
 
-def boot(name: str, logs: Path, setup: str, command: list) -> None:
-    # The shell stays, to reap the shims that the agent leaves to the first process.
-    script = f"""
-        hostname {name}
-        {setup}
-        for directory in /tmp /var/log /run/kontiki /run/cdi; do mount -t tmpfs tmpfs $directory; done
-        mount -o remount,bind,ro /
-        mount --make-rshared /
-        "$@" &
-        wait $!
-    """
-    isolate = ["unshare", "--mount", "--uts", "--ipc", "--pid", "--fork", "--mount-proc"]
-    spawn(name, logs / f"{name}.log", *isolate, "bash", "-ec", script, name, *command)
-
-
-def spawn(machine: str, log: Path, *command) -> None:
-    with log.open("w") as output:
-        enter = ["nsenter", f"--net=/run/netns/{machine}"]
-        environment = {"PATH": os.environ["PATH"]}
-        subprocess.Popen(
-            [*enter, *command], stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd="/", env=environment
-        )
-
-
-def joining(role: str) -> list[str]:
+def joining(role: str) -> str:
     command = subprocess.check_output([KONTIKI, "token", "create", f"--role={role}"], text=True)
-    return re.search(r"--join \S+ --token \S+", command)[0].split()
+    return re.search(r"--join \S+ --token \S+", command)[0]
 
 
 def wait_for(what: str, *command: str) -> None:

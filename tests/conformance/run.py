@@ -3,20 +3,18 @@
 import argparse
 import os
 import re
-import signal
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 import apparmor
 import cluster
 import images
+import isolation
 import score
 import services
 import upstream
-from harness import remove_cgroup
 
 CONFORMANCE = "Conformance"
 # Upstream labels what needs an optional feature with `Feature`. What needs a cloud or SSH has a provider in its name.
@@ -67,20 +65,10 @@ def prepare_and_run(options: argparse.Namespace) -> bool:
     report = options.out / "report.json"
     report.unlink(missing_ok=True)
     print(f"==> running the suite; its progress is in {options.out}/suite.log", flush=True)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    isolate = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    with (
-        apparmor.unloading_profiles(),
-        tempfile.TemporaryDirectory(prefix="kontiki-conformance-", dir="/var/tmp") as scratch,
-    ):
-        try:
-            subprocess.run([*isolate, sys.executable, "-B", *sys.argv, f"--inside={scratch}"], check=False)
-        except KeyboardInterrupt:
-            sys.exit("interrupted")
-        finally:
-            remove_cgroup(f"{Path(scratch).name}-node-*")
-    if not report.exists():
-        sys.exit(f"the suite wrote no report; see the logs in {options.out}")
+    with apparmor.unloading_profiles(), isolation.isolated(*sys.argv, "--inside"):
+        if not report.exists():
+            sys.exit(f"the suite wrote no report; see the logs in {options.out}")
+
     exceptions = score.listed(Path(__file__).with_name("exceptions.txt")) if options.beyond else set()
     is_good = score.judge(report, exceptions, is_whole=not options.focus)
     print(f"JUnit report: {options.out}/junit.xml")
@@ -88,10 +76,7 @@ def prepare_and_run(options: argparse.Namespace) -> bool:
 
 
 def run_suite(options: argparse.Namespace) -> None:
-    if os.getpid() != 1:
-        sys.exit("--inside needs new namespaces")
-    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
-        del os.environ[name]
+    isolation.enter()
     cluster.start(options.program, options.tools, options.inside, options.out, cgroup=options.inside.name)
     registries = cluster.SHARED / "registries.yaml"
     registries.write_text("".join(f"{name}Registry: localhost:{services.REGISTRY_PORT}\n" for name in REGISTRIES))

@@ -10,21 +10,12 @@ from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 
+from isolation import NEW_MACHINE, dead_end
 from packages import Package
 
 TIMEOUT_S = 300
-ISOLATE = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
-# Some tests look for an address that is not on loopback. The link leads nowhere.
-SET_UP_NETWORK = """
-ip -batch - <<END
-link set lo up
-link add eth0 up type veth peer name nowhere
-link set nowhere up
-address add 192.0.2.10/24 dev eth0
-route add default dev eth0
-END
-exec "$@"
-"""
+# Some tests look for an address that is not on loopback.
+SET_UP_NETWORK = dead_end("192.0.2.10") + 'exec "$@"'
 
 
 class Verdict(Enum):
@@ -54,7 +45,7 @@ def run(package: Package, test: str, skipped_subtests: str, program: Path, log: 
     with tempfile.TemporaryDirectory(prefix="kontiki-integration-") as scratch, log.open("w") as output:
         copy_test_data(package, Path(scratch))
         process = subprocess.run(
-            [*ISOLATE, "sh", "-ec", SET_UP_NETWORK, "sh", *command],
+            [*NEW_MACHINE, "sh", "-ec", SET_UP_NETWORK, "sh", *command],
             cwd=scratch,
             env=environment | {"KONTIKI": str(program), "TMPDIR": scratch},
             stdin=subprocess.DEVNULL,

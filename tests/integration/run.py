@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parent.parent / "conformance"))
+sys.path += [str(Path(__file__).resolve().parent.parent / name) for name in ["harness", "conformance"]]
 import exceptions
 import outcome
 import packages

@@ -1,7 +1,7 @@
 """What `kontiki import` says and refuses while the old control plane still runs."""
 
 import kubeadm
-from machines import printed
+from isolation import printed
 
 TARGET = "--data-dir $PWD/trial/server --config $PWD/trial/config.yaml"
 SPOILED_FILES = """

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import kubeadm
-from machines import printed
+from isolation import printed
 
 HERE = Path(__file__).resolve().parent
 ENTRY = "paid in full"

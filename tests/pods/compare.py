@@ -19,6 +19,7 @@ import machine
 import observe
 import scenarios
 from deliberate import is_deliberate
+from isolation import isolated
 
 SIDES = ["kubelet", "kontiki"]
 
@@ -52,7 +53,7 @@ def seen_under(side, options):
 
     print(f"==> {options.count} pods and {options.scenarios} scenarios under {side}", flush=True)
     again = [f"--seed={options.seed}", f"--count={options.count}", f"--program={options.program.resolve()}"]
-    with machine.isolated(__file__, *again, f"--scenarios={options.scenarios}", "--inside", side) as scratch:
+    with isolated(__file__, *again, f"--scenarios={options.scenarios}", "--inside", side) as scratch:
         seen = (scratch / "seen.json").read_text()
 
     if kept:

@@ -1,29 +1,25 @@
 """A simulated machine with one of the two clusters on it. Both have the same name, addresses, directories and image.
 
-`isolated` starts the first process of new namespaces, which calls `enter`. Every process and mount ends with it.
-Only its cgroup is outside.
+A script that the harness's `isolated` has started calls `enter`, and then starts a cluster.
 """
 
 import hashlib
 import json
 import os
-import signal
 import subprocess
-import sys
-import tempfile
-from contextlib import contextmanager
 from pathlib import Path
 
+import isolation
 from generate import HOST_PATHS, IMAGE, NODE
-from harness import print_logs, remove_cgroup, shell, succeeds, wait_for
-from isolation import HIDE_KERNEL_SETTINGS, NEW_MACHINE, dead_end
+from harness import shell, succeeds, wait_for
+from isolation import HIDE_KERNEL_SETTINGS, OWN_STATE, dead_end
 
 ADDRESS = "192.0.2.10"
 ISOLATE = f"""
 hostname {NODE}
 {dead_end(ADDRESS)}
 
-mkdir lib log dev
+mkdir dev
 mount -t tmpfs -o mode=755,nosuid tmpfs dev
 (cd /dev && cp -a null zero full random urandom tty kmsg fd stdin stdout stderr "$OLDPWD/dev")
 mkdir dev/pts dev/shm dev/net
@@ -33,10 +29,7 @@ mount -t tmpfs -o nosuid,nodev,size=32m tmpfs dev/shm
 ln -s pts/ptmx dev/ptmx
 mount -n --move dev /dev
 
-# As on Debian and Ubuntu.
-mount -t tmpfs -o mode=755,nosuid,nodev,noexec tmpfs /run
-mount --bind lib /var/lib
-mount --bind log /var/log
+{OWN_STATE}
 mkdir {HOST_PATHS}
 echo 'nameserver 192.0.2.1\nsearch node.example' >resolv.conf
 mount --make-rshared /
@@ -72,29 +65,9 @@ BRIDGE = {"type": "bridge", "isDefaultGateway": True, "ipam": {"type": "host-loc
 NODE_FLAGS = "--resolv-conf=resolv.conf --eviction-hard=memory.available<1Mi --image-gc-high-threshold=100"
 
 
-@contextmanager
-def isolated(script, *arguments):
-    """Runs a script in new namespaces, with a scratch directory as its last argument. Yields that when it has ended."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with tempfile.TemporaryDirectory(prefix="kontiki-pods-", dir="/var/tmp") as scratch:
-        scratch = Path(scratch)
-        try:
-            subprocess.run([*NEW_MACHINE, sys.executable, "-B", script, *arguments, scratch], check=True)
-        except subprocess.CalledProcessError:
-            print_logs(scratch.glob("*.log"))
-            sys.exit(f"{Path(script).name} has failed")
-        finally:
-            remove_cgroup(scratch.name)
-        yield scratch
-
-
 def enter(directory):
-    if os.getpid() != 1:
-        sys.exit("--inside needs new namespaces")
-
+    isolation.enter()
     os.chdir(directory)
-    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
-        del os.environ[name]
     os.environ["KUBECACHEDIR"] = str(directory / "cache")
     shell(ISOLATE)
 

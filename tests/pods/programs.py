@@ -16,6 +16,7 @@ import debian
 import machine
 from generate import IMAGE, NODE
 from harness import comes_true, kubectl, succeeds, wait_for
+from isolation import isolated
 
 HERE = Path(__file__).resolve().parent
 PACKAGES = ["buildah", "crun", "iproute2", "openvpn", "postgresql", "prometheus-node-exporter", "rsyslog", "strace"]
@@ -38,7 +39,7 @@ def main():
         return run_inside(options.inside, program, cache / "image.tar")
 
     build_image(cache)
-    with machine.isolated(__file__, f"--program={program}", f"--cache={cache}", "--inside"):
+    with isolated(__file__, f"--program={program}", f"--cache={cache}", "--inside"):
         return 0
 
 

@@ -194,7 +194,7 @@ fn lint_scripts() -> Result<(), Failure> {
         "the verdicts of the integration suite",
         Command::new("python3")
             .current_dir(workspace())
-            .env("PYTHONPATH", "tests/conformance")
+            .env("PYTHONPATH", "tests/conformance:tests/harness")
             .args(["-B", "-m", "doctest", "tests/integration/outcome.py"]),
     )?;
 
