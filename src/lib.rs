@@ -269,7 +269,10 @@ fn complete(words: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
 
     let words = spellings::names(words, &program);
     let words = config_file::expand(words, Arguments::command)?;
-    Ok(spellings::values(words, &program))
+
+    // The log is not set up yet, because the flags choose its format.
+    let warn = |warning| eprintln!("kontiki: warning: {warning}");
+    Ok(spellings::values(words, &program, warn))
 }
 
 /// Fails if `kontiki server` would refuse this configuration file.

@@ -14,7 +14,8 @@ use kontiki_encodings::{duration, literal};
 /// The subcommands that take flags of Kubernetes. `kontiki store` parses etcd's flags itself.
 const COMMANDS: [&str; 4] = ["up", "server", "control", "node-agent"];
 
-/// Kubernetes' flags whose empty value is the same as no flag.
+/// Kubernetes' flags whose empty value is the same as no flag. An unset variable in a script looks
+/// the same, and most of these flags guard the cluster, so an empty value gets a warning.
 const OPTIONAL_PATHS: [&str; 10] = [
     "admission-control-config-file",
     "audit-log-path",
@@ -43,11 +44,16 @@ pub fn names(words: Vec<OsString>, program: &Command) -> Vec<OsString> {
 }
 
 /// Rewrites the values that clap would refuse, and drops the flags that say nothing.
-pub fn values(words: Vec<OsString>, program: &Command) -> Vec<OsString> {
+/// `warn` gets a sentence for each dropped flag that may be a mistake.
+pub fn values(
+    words: Vec<OsString>,
+    program: &Command,
+    mut warn: impl FnMut(String),
+) -> Vec<OsString> {
     rewrite(words, program, |parsed| {
         without_overridden(parsed)
             .into_iter()
-            .filter_map(with_plain_value)
+            .filter_map(|word| with_plain_value(word, &mut warn))
             .collect()
     })
 }
@@ -153,7 +159,7 @@ fn without_overridden(words: Vec<Word<'_>>) -> Vec<Word<'_>> {
 }
 
 /// Returns `None` if the flag has the same effect as its absence.
-fn with_plain_value(word: Word<'_>) -> Option<Word<'_>> {
+fn with_plain_value<'a>(word: Word<'a>, warn: &mut impl FnMut(String)) -> Option<Word<'a>> {
     let Word::Flag {
         flag,
         value: Some(text),
@@ -162,6 +168,11 @@ fn with_plain_value(word: Word<'_>) -> Option<Word<'_>> {
         return Some(word);
     };
     let name = flag.get_long().unwrap_or_default();
+
+    if text.is_empty() && OPTIONAL_PATHS.contains(&name) {
+        warn(format!("--{name} is ignored, because its value is empty"));
+        return None;
+    }
 
     let value = if matches!(flag.get_action(), ArgAction::SetTrue) {
         match literal::boolean(&text) {
@@ -178,8 +189,6 @@ fn with_plain_value(word: Word<'_>) -> Option<Word<'_>> {
             return None;
         }
         Some(items.join(&delimiter.to_string()))
-    } else if text.is_empty() && OPTIONAL_PATHS.contains(&name) {
-        return None;
     } else if text.is_empty() && name == "resolv-conf" {
         // A kubelet then gives pods none of the node's resolvers.
         Some("/dev/null".to_owned())
@@ -224,18 +233,27 @@ mod tests {
     use super::*;
     use crate::Arguments;
 
-    fn respelled(line: &str) -> String {
+    struct Respelled {
+        line: String,
+        warnings: Vec<String>,
+    }
+
+    fn respell(line: &str) -> Respelled {
         let program = Arguments::command();
         let words = ["kontiki"].into_iter().chain(line.split(' '));
+        let mut warnings = Vec::new();
 
         let words = names(words.map(OsString::from).collect(), &program);
-        let words = values(words, &program);
+        let words = values(words, &program, |warning| warnings.push(warning));
 
         let words: Vec<_> = words[1..]
             .iter()
             .map(|word| word.to_str().unwrap())
             .collect();
-        words.join(" ")
+        Respelled {
+            line: words.join(" "),
+            warnings,
+        }
     }
 
     #[test]
@@ -266,7 +284,7 @@ mod tests {
         ];
 
         for (given, expected) in cases {
-            assert_eq!(respelled(given), expected);
+            assert_eq!(respell(given).line, expected);
         }
     }
 
@@ -281,18 +299,29 @@ mod tests {
         ];
 
         for line in lines {
-            assert_eq!(respelled(line), line);
+            assert_eq!(respell(line).line, line);
         }
     }
 
     #[test]
-    fn each_optional_path_is_a_flag() {
-        let program = Arguments::command();
-        let up = program.find_subcommand("up").unwrap();
-
+    fn an_empty_path_is_dropped_with_a_warning_that_names_its_flag() {
         for name in OPTIONAL_PATHS {
-            assert!(find(up, &format!("--{name}")).is_some(), "{name}");
+            let respelled = respell(&format!("up --{name}="));
+
+            assert_eq!(respelled.line, "up");
+            assert_eq!(
+                respelled.warnings,
+                [format!("--{name} is ignored, because its value is empty")]
+            );
         }
+    }
+
+    #[test]
+    fn an_empty_list_and_an_overridden_empty_path_get_no_warning() {
+        let respelled = respell("server --disable= --audit-log-path= --audit-log-path=/log");
+
+        assert_eq!(respelled.line, "server --audit-log-path=/log");
+        assert!(respelled.warnings.is_empty(), "{:?}", respelled.warnings);
     }
 
     #[test]
