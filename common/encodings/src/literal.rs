@@ -15,24 +15,56 @@ pub fn boolean(text: &str) -> Option<bool> {
 /// Go also reads `010` as octal. Kontiki has always read it as ten, so it is left alone.
 pub fn decimal(text: &str) -> Option<String> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let (radix, digits) = match unsigned.as_bytes() {
-        [b'0', b'x' | b'X', ..] => (16, &unsigned[2..]),
-        [b'0', b'o' | b'O', ..] => (8, &unsigned[2..]),
-        [b'0', b'b' | b'B', ..] => (2, &unsigned[2..]),
-        [b'1'..=b'9', ..] if unsigned.contains('_') => (10, unsigned),
-        _ => return None,
+    let digits = match Digits::after_prefix(unsigned) {
+        Some(digits) => digits,
+        None if unsigned.contains('_') && !unsigned.starts_with(['0', '_']) => Digits {
+            radix: 10,
+            text: unsigned,
+        },
+        None => return None,
     };
 
     // An underscore stands between two digits, or between the prefix and a digit.
-    let has_stray_underscore = digits.ends_with('_') || digits.contains("__");
-    // `from_str_radix` would accept a second sign.
-    if has_stray_underscore || digits.contains('+') {
+    if digits.text.ends_with('_') || digits.text.contains("__") {
         return None;
     }
+    let plain = Digits {
+        text: &digits.text.replace('_', ""),
+        ..digits
+    };
 
-    let magnitude = u64::from_str_radix(&digits.replace('_', ""), radix).ok()?;
     let sign = if text.starts_with('-') { "-" } else { "" };
-    Some(format!("{sign}{magnitude}"))
+    Some(format!("{sign}{}", plain.value()?))
+}
+
+/// The digits of an integer, without its sign and prefix.
+#[derive(Clone, Copy)]
+pub(crate) struct Digits<'a> {
+    pub(crate) radix: u32,
+    pub(crate) text: &'a str,
+}
+
+impl<'a> Digits<'a> {
+    /// Returns the digits after `0x`, `0o` or `0b`, or `None` if `unsigned` has no such prefix.
+    pub(crate) fn after_prefix(unsigned: &'a str) -> Option<Self> {
+        let (prefix, text) = unsigned.split_at_checked(2)?;
+        let radix = match prefix {
+            "0x" | "0X" => 16,
+            "0o" | "0O" => 8,
+            "0b" | "0B" => 2,
+            _ => return None,
+        };
+        Some(Self { radix, text })
+    }
+
+    /// Returns `None` if a character is no digit of the radix, or the number is too large.
+    pub(crate) fn value(self) -> Option<u64> {
+        // `from_str_radix` would accept a second sign.
+        if self.text.starts_with('+') {
+            return None;
+        }
+        u64::from_str_radix(self.text, self.radix).ok()
+    }
 }
 
 #[cfg(test)]
@@ -57,7 +89,8 @@ mod tests {
     #[test]
     fn plain_and_malformed_integers_are_not_rewritten() {
         for text in [
-            "", "12", "010", "0x", "0x+1", "0b2", "_1", "1_", "1__0", "1_a",
+            "", "12", "010", "0_1", "0x", "0x+1", "0x_+1", "0b2", "_1", "1_", "1__0", "1_a",
+            "++1_0",
         ] {
             assert_eq!(decimal(text), None, "{text}");
         }

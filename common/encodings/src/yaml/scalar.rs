@@ -1,6 +1,7 @@
 //! What a scalar means, by the rules of go-yaml v2 and of its conversion to JSON.
 
 use crate::bytes;
+use crate::literal::Digits;
 
 /// A scalar as it is written, and its meaning.
 #[derive(Debug)]
@@ -101,19 +102,11 @@ fn number(text: &str) -> Option<Meaning> {
 
 fn integer(text: &str) -> Option<Meaning> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let (radix, digits) = match unsigned.as_bytes() {
-        [b'0', b'x' | b'X', ..] => (16, &unsigned[2..]),
-        [b'0', b'o' | b'O', ..] => (8, &unsigned[2..]),
-        [b'0', b'b' | b'B', ..] => (2, &unsigned[2..]),
-        [b'0', ..] => (8, unsigned),
-        _ => (10, unsigned),
-    };
-
-    // `from_str_radix` would accept a second sign.
-    if digits.starts_with('+') {
-        return None;
-    }
-    let magnitude = u64::from_str_radix(digits, radix).ok()?;
+    let digits = Digits::after_prefix(unsigned).unwrap_or(Digits {
+        radix: if unsigned.starts_with('0') { 8 } else { 10 },
+        text: unsigned,
+    });
+    let magnitude = digits.value()?;
 
     let sign = if text.starts_with('-') { -1 } else { 1 };
     match i64::try_from(sign * i128::from(magnitude)) {
