@@ -2,13 +2,16 @@
 //!
 //! `kontiki-events` queues the records and sends the writes.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
+
+const INDEXED: &str = "the indexes of a series have only its Events";
 
 /// A Kubernetes event to be recorded.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,8 +43,11 @@ pub struct Series {
     host: Option<String>,
     size_max: usize,
     age_max: Option<Duration>,
-    known: HashMap<Identity, Written>,
-    order: VecDeque<Identity>,
+    /// The Events by their sequence number, so the oldest comes first.
+    written: BTreeMap<u64, Written>,
+    by_identity: HashMap<Arc<Identity>, u64>,
+    /// Events of different namespaces may have the same name.
+    by_name: BTreeSet<(String, u64)>,
     sequence: u64,
     next_sweep: Timestamp,
 }
@@ -51,6 +57,7 @@ type Identity = ([Option<String>; 4], &'static str, &'static str, String);
 
 #[derive(Debug)]
 struct Written {
+    identity: Arc<Identity>,
     name: String,
     count: i64,
     last: Timestamp,
@@ -87,8 +94,9 @@ impl Series {
             host,
             size_max,
             age_max,
-            known: HashMap::new(),
-            order: VecDeque::new(),
+            written: BTreeMap::new(),
+            by_identity: HashMap::new(),
+            by_name: BTreeSet::new(),
             sequence: 0,
             next_sweep: Timestamp::MIN,
         }
@@ -98,18 +106,21 @@ impl Series {
         self.sweep(now);
 
         let identity = record.identity();
-        if let Some(written) = self.known.get_mut(&identity)
-            && self
+        if let Some(&sequence) = self.by_identity.get(&identity) {
+            let written = self.written.get_mut(&sequence).expect(INDEXED);
+            if self
                 .age_max
                 .is_none_or(|age_max| written.last + age_max >= now)
-        {
-            written.count += 1;
-            written.last = now;
-            let patch = json!({"count": written.count, "lastTimestamp": Time(now)});
-            return Write::Repeat {
-                name: written.name.clone(),
-                patch,
-            };
+            {
+                written.count += 1;
+                written.last = now;
+                let patch = json!({"count": written.count, "lastTimestamp": Time(now)});
+                return Write::Repeat {
+                    name: written.name.clone(),
+                    patch,
+                };
+            }
+            self.remove(sequence);
         }
 
         // The sequence keeps apart the names of Events from the same instant.
@@ -120,26 +131,12 @@ impl Series {
             record.about.name.as_deref().unwrap_or_default()
         );
 
-        if self
-            .known
-            .insert(
-                identity.clone(),
-                Written {
-                    name: name.clone(),
-                    count: 1,
-                    last: now,
-                },
-            )
-            .is_none()
-        {
-            self.order.push_back(identity);
-        }
-        if self.order.len() > self.size_max
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.known.remove(&oldest);
-        }
-
+        self.insert(Written {
+            identity: Arc::new(identity),
+            name: name.clone(),
+            count: 1,
+            last: now,
+        });
         Write::Create {
             event: Box::new(self.event(record, &name, now)),
             name,
@@ -148,7 +145,10 @@ impl Series {
 
     /// Forgets an Event object that does not exist, so that the next repetition creates a new one.
     pub fn forget(&mut self, name: &str) {
-        self.retain(|written| written.name != name);
+        let namesakes = (name.to_owned(), 0)..=(name.to_owned(), u64::MAX);
+        while let Some(&(_, sequence)) = self.by_name.range(namesakes.clone()).next() {
+            self.remove(sequence);
+        }
     }
 
     /// Frees what can no longer be repeated. Most of it is about objects that are long gone.
@@ -157,14 +157,36 @@ impl Series {
             && now >= self.next_sweep
         {
             self.next_sweep = now + age_max / 10;
-            self.retain(|written| written.last + age_max >= now);
+            let expired: Vec<u64> = self
+                .written
+                .iter()
+                .filter(|(_, written)| written.last + age_max < now)
+                .map(|(sequence, _)| *sequence)
+                .collect();
+            for sequence in expired {
+                self.remove(sequence);
+            }
         }
     }
 
-    fn retain(&mut self, is_kept: impl Fn(&Written) -> bool) {
-        self.known.retain(|_, written| is_kept(written));
-        self.order
-            .retain(|identity| self.known.contains_key(identity));
+    /// Adds an Event under the current sequence number, and keeps to `size_max`.
+    fn insert(&mut self, written: Written) {
+        self.by_identity
+            .insert(Arc::clone(&written.identity), self.sequence);
+        self.by_name.insert((written.name.clone(), self.sequence));
+        self.written.insert(self.sequence, written);
+
+        if self.written.len() > self.size_max
+            && let Some(&oldest) = self.written.keys().next()
+        {
+            self.remove(oldest);
+        }
+    }
+
+    fn remove(&mut self, sequence: u64) {
+        let written = self.written.remove(&sequence).expect(INDEXED);
+        self.by_identity.remove(&written.identity);
+        self.by_name.remove(&(written.name, sequence));
     }
 
     fn event(&self, record: &EventRecord, name: &str, now: Timestamp) -> Event {
@@ -271,7 +293,25 @@ mod tests {
         let mut series = series();
         series.next_write(&record("x"), at(100));
         series.next_write(&record("y"), at(701));
-        assert_eq!((series.known.len(), series.order.len()), (1, 1));
+
+        assert_eq!(series.written.len(), 1);
+        assert_eq!(series.by_identity.len(), 1);
+        assert_eq!(series.by_name.len(), 1);
+    }
+
+    #[test]
+    fn forgetting_an_event_keeps_the_others_and_makes_room() {
+        let mut series = series();
+        series.next_write(&record("kept"), at(100));
+        let Write::Create { name, .. } = series.next_write(&record("forgotten"), at(100)) else {
+            panic!("the event is created")
+        };
+
+        series.forget(&name);
+        series.next_write(&record("third"), at(101));
+
+        let write = series.next_write(&record("kept"), at(102));
+        assert!(matches!(write, Write::Repeat { .. }), "{write:?}");
     }
 
     #[test]
