@@ -23,7 +23,7 @@ use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::plan::{HOSTNAME, Plan, needs, node_name};
+use super::plan::{HOSTNAME, Plan, is_wanted, needs, node_name};
 use crate::commands::inspect::status::volumes::{list, path_on, stored_everywhere, stored_on};
 
 /// A third of the time after which the controller ends a move.
@@ -49,7 +49,7 @@ impl Mover {
     pub fn new(client: Client, plan: Plan) -> Self {
         let own = Move {
             node: plan.target.clone(),
-            directory: format!("{}-{:08x}", plan.volume, rand::random::<u32>()),
+            directory: plan.new_directory(rand::random()),
         };
         Self { client, plan, own }
     }
@@ -309,9 +309,9 @@ impl Mover {
         {
             match stored {
                 Ok(stored) => {
-                    let own = stored.into_iter().filter(|one| {
-                        one.kept.is_none() && one.directory.starts_with(&plan.volume)
-                    });
+                    let own = stored
+                        .into_iter()
+                        .filter(|one| one.kept.is_none() && plan.names_copy(&one.directory));
                     copies.extend(own.map(|one| (node.clone(), one.directory)));
                 }
                 Err(failure) => silence = Err(anyhow!("node {node}: {failure}")),
@@ -321,8 +321,6 @@ impl Mover {
         // Read afterwards: a directory that was listed, and is not wanted now, never will be.
         let volume: PersistentVolume = api::get(&self.client, &self.volume_path()).await?;
         let is_in_use = |directory: &str| directory_of(&volume) == Some(directory);
-        let is_arriving =
-            |directory: &str| Move::of(&volume).is_some_and(|to| to.directory == directory);
         // After the restore of an older backup, another copy may be the only one.
         if !copies.iter().any(|(_, directory)| is_in_use(directory)) {
             return silence;
@@ -334,8 +332,9 @@ impl Mover {
         } else {
             ""
         };
+        let volumes: Vec<PersistentVolume> = list(&self.client, "v1/persistentvolumes", "").await?;
         for (node, directory) in copies {
-            if !is_in_use(&directory) && !is_arriving(&directory) {
+            if !is_in_use(&directory) && !is_wanted(&directory, &volumes) {
                 let path = format!("{}/{}", path_on(&node), api::encoded(&directory));
                 let request = http::Request::delete(api::with_query(&path, &[("keep", keep)]));
                 api::send::<Value>(&self.client, request, Vec::new()).await?;

@@ -93,6 +93,25 @@ impl Plan {
         })
     }
 
+    /// Names the directory for one attempt to move the volume.
+    pub fn new_directory(&self, random: u32) -> String {
+        format!("{}-{random:08x}", self.volume)
+    }
+
+    /// Whether the directory has the name of a copy of the volume. An administrator chooses the
+    /// names of imported volumes, so `pvc-db` and `pvc-db2` may both exist.
+    pub fn names_copy(&self, directory: &str) -> bool {
+        let Some(suffix) = directory.strip_prefix(&self.volume) else {
+            return false;
+        };
+        let is_of_attempt = suffix
+            .strip_prefix('-')
+            .and_then(|digits| u32::from_str_radix(digits, 16).ok())
+            .is_some_and(|random| directory == self.new_directory(random));
+
+        suffix.is_empty() || is_of_attempt || directory == self.source_directory
+    }
+
     pub fn text(&self) -> String {
         let Self {
             namespace,
@@ -110,6 +129,14 @@ impl Plan {
             .collect();
         format!("This will:\n{steps}")
     }
+}
+
+/// Whether one of the volumes is in the directory, or is moving there.
+pub fn is_wanted(directory: &str, volumes: &[PersistentVolume]) -> bool {
+    volumes.iter().any(|volume| {
+        directory_of(volume) == Some(directory)
+            || Move::of(volume).is_some_and(|moving| moving.directory == directory)
+    })
 }
 
 /// Whether the pod has the claim, and has not ended.
@@ -151,12 +178,13 @@ fn fate(pod: &Pod, target: &Node) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_rules::local_volumes::MOVE;
     use serde_json::{Value, from_value, json};
 
     use super::*;
 
-    /// The plan or its refusal, after one field has been changed.
-    fn planned(pointer: &str, value: Value) -> String {
+    /// Plans to move the volume `pvc-c` from node `a` to node `b`, after a change to one field.
+    fn plan_with(pointer: &str, value: Value) -> Result<Plan> {
         let node = |name: &str| json!({"metadata": {"name": name, "labels": {HOSTNAME: name}, "annotations": {VOLUME_DIRECTORY: "/v"}}});
         let owner =
             json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "s"});
@@ -176,14 +204,47 @@ mod tests {
         });
         *all.pointer_mut(pointer).unwrap() = value;
 
-        let plan = Plan::new(
+        Plan::new(
             &from_value(all["claim"].take()).unwrap(),
             &from_value(all["volume"].take()).unwrap(),
             &from_value::<Vec<Node>>(all["nodes"].take()).unwrap(),
             &[from_value(all["pod"].take()).unwrap()],
             "b",
-        );
-        plan.map_or_else(|error| error.to_string(), |plan| plan.text())
+        )
+    }
+
+    #[test]
+    fn the_directory_of_a_volume_with_a_longer_name_is_no_copy() {
+        let plan = plan_with("/volume/spec/local/path", json!("/v/pvc-c_shop")).unwrap();
+
+        for directory in ["pvc-c", "pvc-c_shop", &plan.new_directory(7)] {
+            assert!(plan.names_copy(directory), "{directory}");
+        }
+        for directory in [
+            "pvc-c2",
+            "pvc-c-1",
+            "pvc-c-logs",
+            "pvc-c2-00000007",
+            "pvc-d",
+        ] {
+            assert!(!plan.names_copy(directory), "{directory}");
+        }
+    }
+
+    #[test]
+    fn a_directory_is_wanted_while_any_volume_is_in_it_or_moves_to_it() {
+        let moving = json!({"node": "b", "directory": "pvc-d-00000007"}).to_string();
+        let annotations =
+            json!({"pv.kubernetes.io/provisioned-by": "kontiki/local-path", MOVE: moving});
+        let volume = json!({
+            "metadata": {"name": "pvc-d", "annotations": annotations},
+            "spec": {"local": {"path": "/v/pvc-c-20260101"}},
+        });
+        let volumes = [from_value(volume).unwrap()];
+
+        assert!(is_wanted("pvc-c-20260101", &volumes));
+        assert!(is_wanted("pvc-d-00000007", &volumes));
+        assert!(!is_wanted("pvc-c", &volumes));
     }
 
     #[test]
@@ -228,7 +289,9 @@ mod tests {
             ),
         ];
         for (pointer, value, expected) in table {
-            let said = planned(pointer, value);
+            let plan = plan_with(pointer, value);
+
+            let said = plan.map_or_else(|error| error.to_string(), |plan| plan.text());
             assert!(said.contains(expected), "{pointer}: {said}");
         }
     }
