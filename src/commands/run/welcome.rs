@@ -19,14 +19,14 @@ const FURTHER_TOKENS: &str =
     "`kontiki token create` prints further commands to join; add `--role server` for a server.";
 
 pub struct Welcome<'a> {
-    /// One sentence.
+    /// The headline, which says whether the machine is ready.
     pub state: &'a str,
     pub kubeconfig: &'a Path,
     /// There is an invitation only at the first start of a cluster.
     pub invitation: Option<Invitation>,
 }
 
-/// What it takes to issue join tokens.
+/// The access to a new cluster with which the block issues its join tokens.
 pub struct Invitation {
     pub client: kube::Client,
     pub authority: Fingerprint,
@@ -37,7 +37,7 @@ pub struct Invitation {
 impl Welcome<'_> {
     pub async fn print(&self) {
         if is_journal() {
-            // The journal keeps lines for long and has many readers: no secrets there.
+            // The journal keeps lines for long and has many readers, so it gets no tokens.
             tracing::info!("{} {FURTHER_TOKENS}", self.state);
             return;
         }
@@ -50,7 +50,7 @@ impl Welcome<'_> {
             None => Vec::new(),
         };
 
-        // In one write, so that no line of any process' log can fall inside it.
+        // The block is one write, so that no line of any process' log can fall inside it.
         logging::flush();
         kontiki_output::reveal(self.text(&commands));
     }
@@ -96,10 +96,11 @@ impl Invitation {
 
 /// Whether standard output is systemd's journal; `JOURNAL_STREAM` holds its device and inode.
 fn is_journal() -> bool {
-    let stdout = std::io::stdout();
     let Ok(named) = std::env::var("JOURNAL_STREAM") else {
         return false;
     };
+
+    let stdout = std::io::stdout();
     let stat = rustix::fs::fstat(stdout.as_fd());
     !stdout.is_terminal()
         && stat.is_ok_and(|stat| named == format!("{}:{}", stat.st_dev, stat.st_ino))

@@ -1,7 +1,10 @@
-//! The local volumes of each node: those in use from the API, and kept ones from the nodes.
+//! The local volumes of each node. The API lists the volumes in use, and the nodes list the volumes
+//! that they keep after a deletion.
 //!
-//! `kontiki status` shows both, and `member remove` names those of one machine.
+//! `kontiki status` shows both kinds, `member remove` names the claims of one machine, and
+//! `volume move` asks the nodes for their directories.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,6 +24,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use super::report::NodeRow;
+
+/// How long `status` waits for the API's lists, and then for the answers of all nodes.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// `status` waits this long for a node's volumes. It is less than [`TIMEOUT`], so that a silent
 /// node does not cost the answers of the others.
@@ -36,9 +42,9 @@ const SHOWN_MAX: usize = 10;
 pub struct Volumes {
     /// The claims of each node, as `NAMESPACE/NAME`.
     claims: BTreeMap<String, Vec<String>>,
-    /// By claim, the node that its volume is moving to.
+    /// The node to which each claim's volume is moving.
     moving: BTreeMap<String, String>,
-    /// The largest first.
+    /// The largest volume comes first.
     kept: Vec<KeptVolume>,
 }
 
@@ -51,7 +57,13 @@ struct KeptVolume {
     kept: Kept,
 }
 
-/// All objects of a collection such as `v1/pods`.
+/// The API's objects from which the volumes in use follow.
+struct Inventory {
+    volumes: Vec<PersistentVolume>,
+    nodes: Vec<Node>,
+}
+
+/// Lists all objects of a collection such as `v1/pods`.
 pub async fn list<K: DeserializeOwned>(
     client: &Client,
     collection: &str,
@@ -66,6 +78,7 @@ pub async fn list<K: DeserializeOwned>(
     Ok(list.items)
 }
 
+/// Returns the path under which the API server proxies a node's `/volumes`.
 pub fn path_on(node: &str) -> String {
     format!("{}/proxy/volumes", api::object_path("v1/nodes", "", node))
 }
@@ -98,9 +111,7 @@ async fn stored_everywhere_within(
     nodes: &[Node],
 ) -> BTreeMap<String, Result<Vec<StoredVolume>, Failure>> {
     let ask = async |name: String| match stored_within(limit, client, &name).await {
-        Err(Failure {
-            code: Some(404), ..
-        }) => (name, Ok(Vec::new())),
+        Err(failure) if failure.code == Some(404) => (name, Ok(Vec::new())),
         stored => (name, stored),
     };
     let agents = nodes
@@ -110,73 +121,70 @@ async fn stored_everywhere_within(
     answers.buffer_unordered(NODES_AT_ONCE).collect().await
 }
 
+impl Inventory {
+    async fn read(client: &Client) -> Result<Self> {
+        let lists = async {
+            tokio::try_join!(
+                list(client, "v1/persistentvolumes", ""),
+                list(client, "v1/nodes", "")
+            )
+        };
+        let (volumes, nodes) = timeout(TIMEOUT, lists)
+            .await
+            .context("the API server does not answer")??;
+        Ok(Self { volumes, nodes })
+    }
+}
+
 impl Volumes {
-    /// Collects the volumes, without the kept volumes of nodes that are not ready, or that the user
-    /// may not ask.
+    /// Collects the volumes. A node that is not ready, or that the user may not ask, contributes no
+    /// kept volumes.
     pub async fn survey(api: Option<kube::Config>) -> Option<Self> {
         let client = super::survey::client(api?).ok()?;
-        let (mut volumes, mut nodes) = Self::in_use(&client).await.ok()?;
+        let inventory = Inventory::read(&client).await.ok()?;
+        let mut volumes = Self::in_use(&inventory);
 
-        nodes.retain(|node| {
-            let mut conditions = node
-                .status
-                .iter()
-                .flat_map(|status| status.conditions.iter().flatten());
-            conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
-        });
+        let mut nodes = inventory.nodes;
+        nodes.retain(|node| NodeRow::of(node).is_ready);
         let asking = stored_everywhere_within(SURVEY_NODE_TIMEOUT, &client, &nodes);
-        let answers = timeout(TIMEOUT, asking).await;
-        for (node, stored) in answers.unwrap_or_default() {
-            let kept = |StoredVolume {
-                            directory,
-                            claim,
-                            kept,
-                        }| {
-                Some(KeptVolume {
-                    node: node.clone(),
-                    claim,
-                    directory,
-                    kept: kept?,
-                })
-            };
-            volumes
-                .kept
-                .extend(stored.into_iter().flatten().filter_map(kept));
+        let answers = timeout(TIMEOUT, asking).await.unwrap_or_default();
+
+        for (node, answer) in answers {
+            let stored = answer.into_iter().flatten();
+            let kept = stored.filter_map(|volume| KeptVolume::of(&node, volume));
+            volumes.kept.extend(kept);
         }
         volumes
             .kept
-            .sort_by_key(|volume| std::cmp::Reverse(volume.kept.bytes));
+            .sort_by_key(|volume| Reverse(volume.kept.bytes));
         Some(volumes)
     }
 
-    async fn in_use(client: &Client) -> Result<(Self, Vec<Node>)> {
-        let lists = async {
-            tokio::try_join!(
-                list::<PersistentVolume>(client, "v1/persistentvolumes", ""),
-                list::<Node>(client, "v1/nodes", "")
-            )
-        };
-        let (all, nodes) = timeout(TIMEOUT, lists)
-            .await
-            .context("the API server does not answer")??;
+    fn in_use(inventory: &Inventory) -> Self {
+        let mut local = Self::default();
+        for volume in &inventory.volumes {
+            if directory_of(volume).is_none() {
+                continue;
+            }
 
-        let mut volumes = Self::default();
-        for volume in all.iter().filter(|volume| directory_of(volume).is_some()) {
-            // A volume whose Node is gone is listed under the name that it waits for.
-            let node = node_of(volume, &nodes).map(|node| node.name_any());
-            let node = node.unwrap_or_else(|| host_of(volume).unwrap_or_default().to_owned());
+            let node = match node_of(volume, &inventory.nodes) {
+                Some(node) => node.name_any(),
+                // The Node is gone, so the volume is listed under the name that it waits for.
+                None => host_of(volume).unwrap_or_default().to_owned(),
+            };
             let claim = claim_of(volume).unwrap_or_else(|| volume.name_any());
 
-            volumes
-                .moving
-                .extend(Move::of(volume).map(|to| (claim.clone(), to.node)));
-            volumes.claims.entry(node).or_default().push(claim);
+            if let Some(moving) = Move::of(volume) {
+                local.moving.insert(claim.clone(), moving.node);
+            }
+            local.claims.entry(node).or_default().push(claim);
         }
-        volumes.claims.values_mut().for_each(|claims| claims.sort());
-        Ok((volumes, nodes))
+
+        local.claims.values_mut().for_each(|claims| claims.sort());
+        local
     }
 
-    /// Empty for a cluster without local volumes.
+    /// Returns the tables of `status`, which are empty for a cluster without local volumes.
     pub fn text(&self, now: Timestamp) -> String {
         let mut text = String::new();
         if !self.claims.is_empty() {
@@ -186,60 +194,68 @@ impl Volumes {
                 .map(|(node, claims)| [node.clone(), some_of(claims)]);
             text += &format!("\n{}", titled_table(["NODE", "LOCAL CLAIMS"], rows));
         }
+
         for (claim, node) in &self.moving {
-            text += &format!(
-                "{}\n",
-                escaped(&format!("{claim} is being moved to {node}."))
-            );
-        }
-        if self.kept.is_empty() {
-            return text;
+            let line = format!("{claim} is being moved to {node}.");
+            text += &format!("{}\n", escaped(&line));
         }
 
-        let row = |KeptVolume {
-                       node,
-                       claim,
-                       directory,
-                       kept,
-                   }: &KeptVolume| {
-            [
-                node.clone(),
-                claim.as_ref().unwrap_or(directory).clone(),
-                kept.bytes.map_or("-".to_owned(), size),
-                age(kept.until.as_second() - now.as_second()),
-            ]
-        };
-        let rows = self.kept.iter().take(SHOWN_MAX).map(row);
+        if !self.kept.is_empty() {
+            text += &self.kept_text(now);
+        }
+        text
+    }
+
+    fn kept_text(&self, now: Timestamp) -> String {
+        let shown = self.kept.iter().take(SHOWN_MAX);
+        let rows = shown.map(|volume| volume.row(now));
         let table = titled_table(["NODE", "KEPT VOLUME OF", "SIZE", "DELETED IN"], rows);
-        let bytes = self
-            .kept
-            .iter()
-            .filter_map(|volume| volume.kept.bytes)
-            .fold(0, u64::saturating_add);
-        format!(
-            "{text}\n{table}Kept volumes: {}, with {}.\n",
-            self.kept.len(),
-            size(bytes)
-        )
+
+        let count = self.kept.len();
+        let sizes = self.kept.iter().filter_map(|volume| volume.kept.bytes);
+        let total = size(sizes.fold(0, u64::saturating_add));
+        format!("\n{table}Kept volumes: {count}, with {total}.\n")
     }
 }
 
-/// What the user has to know before the node's machine is retired. Empty if it has no volumes.
+impl KeptVolume {
+    /// Returns `None` for a volume that is in use.
+    fn of(node: &str, stored: StoredVolume) -> Option<Self> {
+        Some(Self {
+            node: node.to_owned(),
+            claim: stored.claim,
+            directory: stored.directory,
+            kept: stored.kept?,
+        })
+    }
+
+    fn row(&self, now: Timestamp) -> [String; 4] {
+        [
+            self.node.clone(),
+            self.claim.as_ref().unwrap_or(&self.directory).clone(),
+            self.kept.bytes.map_or("-".to_owned(), size),
+            age(self.kept.until.as_second() - now.as_second()),
+        ]
+    }
+}
+
+/// Returns what the user has to know before the node's machine is retired. The note is empty if the
+/// node has no volumes.
 pub async fn retirement_note(client: Result<Client>, node: &str) -> String {
-    let found = async { Volumes::in_use(&client?).await };
-    let note = match found.await {
-        Ok((volumes, _)) => volumes.claims.get(node).map(|claims| {
-            format!(
+    let reading = async { Inventory::read(&client?).await };
+
+    let note = match reading.await {
+        Ok(inventory) => match Volumes::in_use(&inventory).claims.get(node) {
+            Some(claims) => format!(
                 "Node {node} holds the local claims {}. Before you retire the machine, run \
                  `kontiki volume move -n NAMESPACE CLAIM --to NODE` for each.",
                 some_of(claims)
-            )
-        }),
-        Err(error) => Some(format!(
-            "Cannot tell whether node {node} holds local claims: {error}"
-        )),
+            ),
+            None => return String::new(),
+        },
+        Err(error) => format!("Cannot tell whether node {node} holds local claims: {error}"),
     };
-    note.map_or(String::new(), |note| format!("\n{}", escaped(&note)))
+    format!("\n{}", escaped(&note))
 }
 
 fn some_of(claims: &[String]) -> String {

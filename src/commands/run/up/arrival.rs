@@ -9,6 +9,7 @@ use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
 use super::Up;
+use crate::commands::inspect::status::report::NodeRow;
 use crate::commands::operate::member::SERVER_ROLE_LABEL;
 use crate::commands::operate::token;
 use crate::commands::run::node_agent;
@@ -21,11 +22,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After [`NODE_TIMEOUT`], the node may stay away for good.
 const LATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+const NO_QUORUM: &str =
+    "Not ready: this server waits for a quorum. `kontiki status` shows which servers are missing.";
+const NODE_NOT_READY: &str = "Not ready: the server runs, but this machine's node is not Ready. \
+    `kontiki check` shows what it lacks.";
+
 impl Up<'_> {
     pub(super) async fn announce_arrival(&self) {
         if self.server.reached(State::Waiting).await == State::Waiting {
-            let state = "Not ready: this server waits for a quorum. `kontiki status` shows which servers are missing.";
-            self.print(state, None).await;
+            self.print(NO_QUORUM, None).await;
         }
         if self.server.reached(State::Ready).await == State::Removed {
             return;
@@ -33,21 +38,20 @@ impl Up<'_> {
 
         let arrival = tokio::time::timeout(NODE_TIMEOUT, self.await_node(POLL_INTERVAL)).await;
         let invitation = self.invitation().await;
-        if let Ok(state) = arrival {
-            return self.print(&state, invitation).await;
+        if let Ok(headline) = arrival {
+            return self.print(&headline, invitation).await;
         }
 
         // Other machines can join all the same.
-        let state = "Not ready: the server runs, but this machine's node is not Ready. `kontiki check` shows what it lacks.";
-        self.print(state, invitation).await;
-        self.print(&self.await_node(LATE_POLL_INTERVAL).await, None)
-            .await;
+        self.print(NODE_NOT_READY, invitation).await;
+        let headline = self.await_node(LATE_POLL_INTERVAL).await;
+        self.print(&headline, None).await;
     }
 
-    async fn print(&self, state: &str, invitation: Option<Invitation>) {
+    async fn print(&self, headline: &str, invitation: Option<Invitation>) {
         let kubeconfig = self.admin_kubeconfig();
         let welcome = Welcome {
-            state,
+            state: headline,
             kubeconfig: &std::path::absolute(&kubeconfig).unwrap_or(kubeconfig),
             invitation,
         };
@@ -72,12 +76,12 @@ impl Up<'_> {
         prepare.await.inspect_err(report).ok()
     }
 
-    /// Returns the sentence that says that the machine is ready.
+    /// Waits until the node is Ready, and returns the sentence that announces it.
     async fn await_node(&self, interval: Duration) -> String {
         self.agent.reached(State::Ready).await;
         loop {
             match self.try_arrival().await {
-                Ok(Some(state)) => return state,
+                Ok(Some(headline)) => return headline,
                 Ok(None) => {}
                 Err(error) => tracing::debug!("the node is not there yet: {error:#}"),
             }
@@ -89,14 +93,15 @@ impl Up<'_> {
         let name = node_agent::node_name_in(&self.agent_credentials())?;
         let config = self.local_access(self.admin_kubeconfig()).await?;
         let nodes = Api::<Node>::all(kube::Client::try_from(config)?);
-        let Some(node) = nodes.get_opt(&name).await?.filter(is_ready) else {
+        let node = nodes.get_opt(&name).await?;
+        let Some(node) = node.filter(|node| NodeRow::of(node).is_ready) else {
             return Ok(None);
         };
 
         let labels = node.metadata.labels.unwrap_or_default();
         if !labels.contains_key(SERVER_ROLE_LABEL) && self.server.state() != State::Removed {
             let patch = Patch::Merge(json!({"metadata": {"labels": {SERVER_ROLE_LABEL: ""}}}));
-            // A policy may forbid it, and the machine works without.
+            // A policy may forbid the label, and the machine works without it.
             if let Err(error) = nodes.patch(&name, &PatchParams::default(), &patch).await {
                 tracing::warn!("cannot label the node as a server: {error}");
             }
@@ -107,10 +112,4 @@ impl Up<'_> {
             None => format!("This machine is ready: {name} is a server and a node of the cluster."),
         }))
     }
-}
-
-fn is_ready(node: &Node) -> bool {
-    let conditions = node.status.iter().flat_map(|status| &status.conditions);
-    let mut conditions = conditions.flatten();
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
