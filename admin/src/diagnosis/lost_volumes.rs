@@ -1,11 +1,10 @@
 //! A pod that cannot run because its data is on a node that is down or gone.
 
+use kontiki_rules::local_volumes::HOSTNAME;
 use kontiki_schema::typed::{self, core_v1};
 
 use super::snapshot::{Snapshot, condition};
 use super::{Cause, Trouble, claims};
-
-const HOSTNAME: &str = "kubernetes.io/hostname";
 
 pub(super) fn trouble(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trouble> {
     if !snapshot.has_read("Node") {
@@ -38,19 +37,11 @@ pub(super) fn trouble(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trou
 /// The host to which the node affinity of a claim's volume pins it.
 fn only_host<'a>(snapshot: &'a Snapshot, namespace: &str, claim: &str) -> Option<&'a str> {
     let claim = snapshot.get("PersistentVolumeClaim", namespace, claim)?;
-    let volume = core_v1::PersistentVolumeClaim::of(claim)
-        .spec()
-        .volume_name();
-    let volume = core_v1::PersistentVolume::of(snapshot.get("PersistentVolume", "", volume)?);
+    let claim = core_v1::PersistentVolumeClaim::of(claim);
+    let volume = snapshot.get("PersistentVolume", "", claim.spec().volume_name())?;
+    let affinity = core_v1::PersistentVolume::of(volume).spec().node_affinity();
 
-    let term = only(
-        volume
-            .spec()
-            .node_affinity()
-            .required()
-            .node_selector_terms()
-            .iter(),
-    )?;
+    let term = only(affinity.required().node_selector_terms().iter())?;
     let mut expressions = term.match_expressions().iter();
     let hosts = expressions.find(|it| it.key() == HOSTNAME && it.operator() == "In")?;
     only(hosts.values().iter())

@@ -1,29 +1,31 @@
 //! What the control plane, node agents and commands agree on about the volumes of the built-in
 //! provisioner: which are kept after their deletion, and how one moves to another node.
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use k8s_openapi::api::core::v1::{Node, NodeSelector, PersistentVolume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::affinity;
 
-/// On a StorageClass or a PersistentVolume: if `false`, a deleted volume is not kept.
+/// If this annotation of a StorageClass or a PersistentVolume is `false`, a deleted volume is not
+/// kept.
 pub const KEEP_DELETED: &str = "kontiki/keep-deleted";
-/// On a PersistentVolume that an undo has brought back, until it is bound: the uid of the deleted
-/// claim.
+/// This annotation holds the uid of the deleted claim, on a PersistentVolume that an undo has
+/// brought back. It stays until the volume is bound.
 pub const RESTORES: &str = "kontiki/restores";
-/// On a PersistentVolume: a [`Move`]. No pod starts with the volume meanwhile.
+/// This annotation of a PersistentVolume holds a [`Move`]. No pod starts with the volume meanwhile.
 pub const MOVE: &str = "kontiki/move";
-/// When the controller ends the move. The mover asks for more time by removing this annotation, so
-/// only the controller's clock counts.
+/// This annotation holds the time at which the controller ends the move. The mover asks for more
+/// time by removing the annotation, so only the controller's clock counts.
 pub const MOVE_EXPIRES: &str = "kontiki/move-expires";
 /// The route of the API server that copies a volume as its [`Move`] says.
 pub const COPY_PATH: &str = "/kontiki/v1/volumes/copy";
+/// The label of a Node by which a volume's affinity ties the volume to that node.
+pub const HOSTNAME: &str = "kubernetes.io/hostname";
 
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const PROVISIONER: &str = "kontiki/local-path";
-const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// Where a volume is going. Each attempt has a directory of its own, so that no late request and no
 /// pod takes one copy for another.
@@ -37,12 +39,13 @@ pub struct Move {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredVolume {
     pub directory: String,
-    /// `NAMESPACE/NAME`, for people only.
+    /// The claim as `NAMESPACE/NAME`. It is only shown to people.
     pub claim: Option<String>,
     /// `None` unless the volume is deleted.
     pub kept: Option<Kept>,
 }
 
+/// How long a node keeps a deleted volume, and how much space that takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
     pub until: Timestamp,
@@ -56,7 +59,7 @@ pub struct CopyRequest {
     pub volume: String,
 }
 
-/// A line of the answer to such a request.
+/// A line of the answer to a [`CopyRequest`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CopyProgress {
@@ -65,10 +68,6 @@ pub enum CopyProgress {
     /// The copy is durable, and equal to its source.
     Verified,
     Failed(String),
-}
-
-fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> Option<&'a str> {
-    Some(metadata.annotations.as_ref()?.get(name)?)
 }
 
 impl Move {
@@ -89,46 +88,40 @@ pub fn directory_of(volume: &PersistentVolume) -> Option<&str> {
     path.rsplit('/').next().filter(|_| is_provisioned)
 }
 
-/// `NAMESPACE/NAME` of the volume's claim.
+/// Returns the volume's claim as `NAMESPACE/NAME`.
 pub fn claim_of(volume: &PersistentVolume) -> Option<String> {
     let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
-    Some(format!(
-        "{}/{}",
-        claim.namespace.as_ref()?,
-        claim.name.as_ref()?
-    ))
+    let namespace = claim.namespace.as_ref()?;
+    let name = claim.name.as_ref()?;
+    Some(format!("{namespace}/{name}"))
 }
 
-/// The host name that ties the volume to its node.
+/// Returns the host name that ties the volume to its node.
 pub fn host_of(volume: &PersistentVolume) -> Option<&str> {
-    let required = volume
-        .spec
-        .as_ref()?
-        .node_affinity
-        .as_ref()?
-        .required
-        .as_ref()?;
-    let terms = required.node_selector_terms.iter();
+    let terms = required_nodes(volume)?.node_selector_terms.iter();
     let mut expressions = terms.flat_map(|term| term.match_expressions.iter().flatten());
     let host = expressions.find(|expression| expression.key == HOSTNAME)?;
     Some(host.values.as_ref()?.first()?)
 }
 
-/// The node that has the volume. A node chooses its own label, so one that has the name itself
-/// comes first.
+/// Finds the node that has the volume. Any node can give itself the volume's host name as its
+/// label, so the node that has this name is preferred.
 pub fn node_of<'a>(
     volume: &PersistentVolume,
     nodes: impl IntoIterator<Item = &'a Node>,
 ) -> Option<&'a Node> {
-    let required = volume
-        .spec
-        .as_ref()?
-        .node_affinity
-        .as_ref()?
-        .required
-        .as_ref()?;
-    let matching = nodes
+    let required = required_nodes(volume)?;
+    nodes
         .into_iter()
-        .filter(|node| affinity::satisfies(required, node));
-    matching.min_by_key(|node| node.metadata.name.as_deref() != host_of(volume))
+        .filter(|node| affinity::satisfies(required, node))
+        .min_by_key(|node| node.metadata.name.as_deref() != host_of(volume))
+}
+
+fn required_nodes(volume: &PersistentVolume) -> Option<&NodeSelector> {
+    let affinity = volume.spec.as_ref()?.node_affinity.as_ref()?;
+    affinity.required.as_ref()
+}
+
+fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> Option<&'a str> {
+    Some(metadata.annotations.as_ref()?.get(name)?)
 }

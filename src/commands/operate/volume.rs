@@ -1,11 +1,13 @@
 //! `kontiki volume`: moves a local volume to another node.
 //!
-//! [`plan`] decides whether a move can work, and [`moving`] carries it out.
+//! [`plan`] decides whether a move can work, [`moving`] carries it out, and [`leftovers`] removes
+//! the copies that are no longer in use.
 
+mod leftovers;
 mod moving;
 mod plan;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kontiki_admin::confirm::Confirm;
 use kontiki_admin::text::print;
@@ -53,12 +55,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
     let (client, namespace) = runtime.block_on(arguments.access.connect_to(&cluster))?;
     let plan = runtime.block_on(prepare(&client, &namespace, arguments))?;
-    let result = format!(
-        "The volume of {namespace}/{} is on {}.",
-        plan.claim, plan.target
-    );
+    let result = format!("The volume of {} is on {}.", plan.claim_key(), plan.target);
 
     if plan.source == plan.target {
+        // An interrupted command may have switched the volume, and left the rest undone.
         runtime.block_on(Mover::new(client, plan).finish());
     } else {
         arguments.confirm.ask(&plan.text())?;
@@ -70,36 +70,36 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// Changes nothing.
+/// Plans the move, and checks that both nodes can take part. It changes nothing.
 async fn prepare(client: &Client, namespace: &str, arguments: &MoveArguments) -> Result<Plan> {
     let name = &arguments.claim;
     let name = name.strip_prefix("pvc/").unwrap_or(name);
     let path = api::object_path("v1/persistentvolumeclaims", namespace, name);
     let claim: PersistentVolumeClaim = api::get(client, &path).await?;
 
-    let volume = claim
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.volume_name.as_deref());
-    let volume = volume.context("the claim has no volume yet")?;
-    let volume: PersistentVolume = api::get(
-        client,
-        &api::object_path("v1/persistentvolumes", "", volume),
-    )
-    .await?;
-
+    let volume = bound_volume(client, &claim).await?;
     let nodes: Vec<Node> = list(client, "v1/nodes", "").await?;
     let pods: Vec<Pod> = list(client, "v1/pods", namespace).await?;
     let plan = Plan::new(&claim, &volume, &nodes, &pods, &arguments.to)?;
 
     for node in [&plan.source, &plan.target] {
-        stored_on(client, node)
-            .await
-            .map_err(|failure| match failure.code {
-                Some(404) => anyhow::anyhow!("node {node} cannot move volumes: upgrade it first"),
-                _ => anyhow::Error::new(failure)
-                    .context(format!("cannot ask node {node} for its volumes")),
-            })?;
+        match stored_on(client, node).await {
+            Err(failure) if failure.code == Some(404) => {
+                bail!("node {node} cannot move volumes: upgrade it first")
+            }
+            answer => answer.with_context(|| format!("cannot ask node {node} for its volumes"))?,
+        };
     }
     Ok(plan)
+}
+
+async fn bound_volume(client: &Client, claim: &PersistentVolumeClaim) -> Result<PersistentVolume> {
+    let name = claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.volume_name.as_deref())
+        .context("the claim has no volume yet")?;
+
+    let path = api::object_path("v1/persistentvolumes", "", name);
+    Ok(api::get(client, &path).await?)
 }

@@ -1,32 +1,33 @@
 //! Carries out the move of a local volume.
 //!
-//! An annotation on the PersistentVolume keeps new pods from it, for as long as this command renews
-//! it. The copy goes into a directory that no other attempt uses. One conditional write then ends
-//! the annotation and switches the volume's node and path. Until that write the old copy is the
-//! volume, and afterwards the new one, whatever fails. Only then is the old copy set aside.
+//! An annotation on the PersistentVolume, the hold, keeps new pods from the volume for as long as
+//! this command renews it. The copy goes into a directory that no other attempt uses. One
+//! conditional write then ends the hold, and switches the volume's node and path. Whatever fails,
+//! the old copy is the volume until that write, and the new copy afterwards. Only then is the old
+//! copy set aside.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use futures::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 use http::header::CONTENT_TYPE;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
-use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_admin::api::{self, Failure};
 use kontiki_admin::text::{print, size};
 use kontiki_rules::annotations::VOLUME_USED;
 use kontiki_rules::local_volumes::{
-    COPY_PATH, CopyProgress, CopyRequest, MOVE, MOVE_EXPIRES, Move, directory_of, forbids_keeping,
+    COPY_PATH, CopyProgress, CopyRequest, HOSTNAME, MOVE, MOVE_EXPIRES, Move, directory_of,
 };
 use kontiki_rules::text::escaped;
 use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::plan::{HOSTNAME, Plan, is_wanted, needs, node_name};
-use crate::commands::inspect::status::volumes::{list, path_on, stored_everywhere, stored_on};
+use super::leftovers;
+use super::plan::{Plan, needs, node_name};
+use crate::commands::inspect::status::volumes::{list, stored_on};
 
-/// A third of the time after which the controller ends a move.
+/// The hold is renewed three times within the time after which the controller ends a move.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long pods may take to stop, beyond their grace period.
@@ -35,23 +36,24 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const SILENCE_MAX: Duration = Duration::from_secs(40);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const LINE_BYTES_MAX: u64 = 1 << 20;
-/// The number of attempts for writes that meet those of the controller.
+/// How often a write is tried while it conflicts with the controller's writes.
 const WRITE_ATTEMPTS: usize = 10;
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 pub struct Mover {
     client: Client,
     plan: Plan,
-    own: Move,
+    /// The hold of this command.
+    hold: Move,
 }
 
 impl Mover {
     pub fn new(client: Client, plan: Plan) -> Self {
-        let own = Move {
+        let hold = Move {
             node: plan.target.clone(),
             directory: plan.new_directory(rand::random()),
         };
-        Self { client, plan, own }
+        Self { client, plan, hold }
     }
 
     pub async fn run(&self) -> Result<()> {
@@ -61,56 +63,86 @@ impl Mover {
         };
 
         // The answer to the switch may have been lost, so the volume itself says what has happened.
-        let release = json!({"metadata": {"annotations": {MOVE: null, MOVE_EXPIRES: null}}});
-        let volume = self
-            .update(|volume| Ok(self.holds(volume).then(|| release.clone())))
-            .await;
-        let has_moved = volume.map(|volume| directory_of(&volume) == Some(&self.own.directory));
+        let released = self.release_hold().await;
+        let has_moved = released.map(|volume| directory_of(&volume) == Some(&self.hold.directory));
+
         match (outcome, has_moved) {
-            (Ok(()), _) | (_, Ok(true)) => {}
+            (Ok(()), _) | (_, Ok(true)) => {
+                self.finish().await;
+                Ok(())
+            }
             (Err(error), Ok(false)) => {
-                self.remove_other_copies().await;
-                return Err(error.context("the volume has not moved, and its pods can start again"));
+                leftovers::remove(&self.client, &self.plan).await;
+                Err(error.context("the volume has not moved, and its pods can start again"))
             }
             (Err(error), Err(_)) => {
-                return Err(error.context("the move was interrupted; repeat the command"));
+                Err(error.context("the move was interrupted; repeat the command"))
             }
         }
+    }
 
-        self.finish().await;
-        Ok(())
+    /// Does all that follows the switch. It can be repeated.
+    pub async fn finish(&self) {
+        if let Err(error) = self.redirect_pods().await {
+            eprintln!("The volume has moved, but: {error:#}");
+        }
+        leftovers::remove(&self.client, &self.plan).await;
     }
 
     async fn copy_and_switch(&self) -> Result<()> {
-        let plan = &self.plan;
-        let hold = json!({"metadata": {"annotations": {MOVE: json!(self.own).to_string(), MOVE_EXPIRES: null}}});
-        self.update(|volume| {
-            ensure!(
-                directory_of(volume) == Some(&plan.source_directory),
-                "another command has moved the volume"
-            );
-            Ok(Some(hold.clone()))
-        })
-        .await?;
+        self.take_hold().await?;
         self.stop_pods().await?;
 
-        let stored = stored_on(&self.client, &plan.source).await?;
+        let stored = stored_on(&self.client, &self.plan.source).await?;
         let has_data = stored
             .iter()
-            .any(|one| one.directory == plan.source_directory && one.kept.is_none());
+            .any(|volume| volume.directory == self.plan.source_directory && volume.kept.is_none());
         if has_data {
             self.copy().await?;
         }
 
-        let on_target = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [plan.target_host]}]});
-        let switch = json!({
-            "metadata": {"annotations": {MOVE: null, MOVE_EXPIRES: null, VOLUME_USED: has_data.then_some("true")}},
+        self.switch(has_data).await
+    }
+
+    async fn take_hold(&self) -> Result<()> {
+        let annotations = json!({MOVE: json!(self.hold).to_string(), MOVE_EXPIRES: null});
+
+        let decide = |volume: &PersistentVolume| {
+            ensure!(
+                directory_of(volume) == Some(&self.plan.source_directory),
+                "another command has moved the volume"
+            );
+            Ok(Some(json!({"metadata": {"annotations": annotations}})))
+        };
+        self.update(decide).await.map(drop)
+    }
+
+    /// A failed renewal needs no handling: the switch checks that the hold has not expired.
+    async fn keep_renewing(&self) -> ! {
+        let path = self.plan.volume_path();
+        let renewal = json!({"metadata": {"annotations": {MOVE_EXPIRES: null}}});
+        loop {
+            sleep(RENEW_INTERVAL).await;
+            let _ = timeout(RENEW_INTERVAL, self.patch(&path, &renewal)).await;
+        }
+    }
+
+    /// Points the volume to its new node and directory, and ends the hold in the same write.
+    async fn switch(&self, has_data: bool) -> Result<()> {
+        let plan = &self.plan;
+        let used = has_data.then_some("true");
+        let path = format!("{}/{}", plan.target_parent, self.hold.directory);
+        let on_target = json!({"key": HOSTNAME, "operator": "In", "values": [plan.target_host]});
+        let terms = json!([{"matchExpressions": [on_target]}]);
+        let change = json!({
+            "metadata": {"annotations": {MOVE: null, MOVE_EXPIRES: null, VOLUME_USED: used}},
             "spec": {
-                "local": {"path": format!("{}/{}", plan.target_parent, self.own.directory)},
-                "nodeAffinity": {"required": {"nodeSelectorTerms": [on_target]}},
+                "local": {"path": path},
+                "nodeAffinity": {"required": {"nodeSelectorTerms": terms}},
             },
         });
-        let switched = self.update(|volume| {
+
+        let decide = |volume: &PersistentVolume| {
             ensure!(
                 self.holds(volume),
                 "the move has expired, or another has replaced it"
@@ -122,27 +154,29 @@ impl Mover {
                 plan.source,
                 plan.source_directory
             );
-            Ok(Some(switch.clone()))
-        });
-        switched.await.map(drop)
+            Ok(Some(change.clone()))
+        };
+        self.update(decide).await.map(drop)
+    }
+
+    /// Ends the hold if this command still has it, and returns the volume.
+    async fn release_hold(&self) -> Result<PersistentVolume> {
+        let release = json!({"metadata": {"annotations": {MOVE: null, MOVE_EXPIRES: null}}});
+        self.update(|volume| Ok(self.holds(volume).then(|| release.clone())))
+            .await
     }
 
     fn holds(&self, volume: &PersistentVolume) -> bool {
-        Move::of(volume).as_ref() == Some(&self.own)
-    }
-
-    /// A failure needs no handling: the switch checks that the move has not expired.
-    async fn keep_renewing(&self) -> ! {
-        let renewal = json!({"metadata": {"annotations": {MOVE_EXPIRES: null}}});
-        loop {
-            sleep(RENEW_INTERVAL).await;
-            let _ = timeout(RENEW_INTERVAL, self.patch(&self.volume_path(), &renewal)).await;
-        }
+        Move::of(volume).as_ref() == Some(&self.hold)
     }
 
     /// Deletes the claim's pods on the old node, and waits until they are gone.
     async fn stop_pods(&self) -> Result<()> {
-        let pods = self.delete_pods(|_| true).await?;
+        let pods = self.stranded_pods().await?;
+        for pod in &pods {
+            self.delete_pod(pod).await?;
+        }
+
         let grace_s = pods
             .iter()
             .filter_map(|pod| pod.spec.as_ref()?.termination_grace_period_seconds);
@@ -150,14 +184,7 @@ impl Mover {
         let begun = Instant::now();
 
         for pod in &pods {
-            loop {
-                match api::get::<Pod>(&self.client, &self.pod_path(pod)).await {
-                    Ok(now) if now.uid() != pod.uid() || !needs(&now, &self.plan.claim) => break,
-                    Err(Failure {
-                        code: Some(404), ..
-                    }) => break,
-                    now => drop(now?),
-                }
+            while !self.has_stopped(pod).await? {
                 ensure!(
                     begun.elapsed() < grace.saturating_add(STOP_TIMEOUT),
                     "the pod {} does not stop",
@@ -169,70 +196,64 @@ impl Mover {
         Ok(())
     }
 
-    /// Considers the claim's pods on other nodes than the new one.
-    async fn delete_pods(&self, may_go: impl Fn(&Pod) -> bool) -> Result<Vec<Pod>> {
-        let Plan {
-            namespace,
-            claim,
-            target,
-            ..
-        } = &self.plan;
-        let mut pods: Vec<Pod> = list(&self.client, "v1/pods", namespace).await?;
+    /// Lists the pods that need the claim, and are bound to another node than the target.
+    async fn stranded_pods(&self) -> Result<Vec<Pod>> {
+        let plan = &self.plan;
+        let mut pods: Vec<Pod> = list(&self.client, "v1/pods", &plan.namespace).await?;
         pods.retain(|pod| {
-            needs(pod, claim) && node_name(pod).is_some_and(|node| node != target) && may_go(pod)
+            needs(pod, &plan.claim) && node_name(pod).is_some_and(|node| node != plan.target)
         });
-
-        for pod in &pods {
-            say(&format!("Stopping the pod {}", pod.name_any()));
-            let request =
-                http::Request::delete(self.pod_path(pod)).header(CONTENT_TYPE, "application/json");
-            let options = json!({"preconditions": {"uid": pod.uid()}}).to_string();
-            match api::send::<Value>(&self.client, request, options.into_bytes()).await {
-                Err(Failure {
-                    code: Some(404 | 409),
-                    ..
-                }) => {}
-                deleted => drop(deleted?),
-            }
-        }
         Ok(pods)
     }
 
+    async fn delete_pod(&self, pod: &Pod) -> Result<(), Failure> {
+        say(&format!("Stopping the pod {}", pod.name_any()));
+
+        let request = http::Request::delete(self.pod_path(pod));
+        let request = request.header(CONTENT_TYPE, "application/json");
+        let options = json!({"preconditions": {"uid": pod.uid()}}).to_string();
+
+        match api::send::<Value>(&self.client, request, options.into_bytes()).await {
+            // The pod is gone, or a successor has its name.
+            Err(failure) if matches!(failure.code, Some(404 | 409)) => Ok(()),
+            deleted => deleted.map(drop),
+        }
+    }
+
+    async fn has_stopped(&self, pod: &Pod) -> Result<bool, Failure> {
+        match api::get::<Pod>(&self.client, &self.pod_path(pod)).await {
+            Ok(current) => Ok(current.uid() != pod.uid() || !needs(&current, &self.plan.claim)),
+            Err(failure) if failure.code == Some(404) => Ok(true),
+            Err(failure) => Err(failure),
+        }
+    }
+
     async fn copy(&self) -> Result<()> {
-        say(&format!("Copying to {}", self.plan.target));
+        let Plan { source, target, .. } = &self.plan;
+        say(&format!("Copying to {target}"));
         let mut lines = Box::pin(self.start_copy().await?);
         let mut reported_at = Instant::now();
         let mut bytes = 0;
 
         loop {
-            let mut line = String::new();
-            let read = timeout(
-                SILENCE_MAX,
-                (&mut lines).take(LINE_BYTES_MAX).read_line(&mut line),
-            )
-            .await;
-            let progress = read.ok().and_then(|_| serde_json::from_str(&line).ok());
-
-            match progress.with_context(|| {
-                format!(
-                    "the connection to node {} or {} has failed",
-                    self.plan.source, self.plan.target
-                )
-            })? {
-                CopyProgress::Received(received) => bytes = received,
-                CopyProgress::Verified => break,
-                CopyProgress::Failed(why) => bail!("node {}: {}", self.plan.target, escaped(&why)),
+            match next_progress(&mut lines).await {
+                Some(CopyProgress::Received(received)) => bytes = received,
+                Some(CopyProgress::Verified) => break,
+                Some(CopyProgress::Failed(why)) => bail!("node {target}: {}", escaped(&why)),
+                None => bail!("the connection to node {source} or {target} has failed"),
             }
+
             if reported_at.elapsed() >= REPORT_INTERVAL {
                 say(&format!("Copied {}", size(bytes)));
                 reported_at = Instant::now();
             }
         }
+
         say(&format!("Copied and verified {}", size(bytes)));
         Ok(())
     }
 
-    /// The old node refuses while it is still cleaning up after a pod.
+    /// Asks the API server for the copy, and returns the lines of its progress.
     async fn start_copy(&self) -> Result<impl AsyncBufRead> {
         let body = serde_json::to_vec(&CopyRequest {
             volume: self.plan.volume.clone(),
@@ -242,127 +263,44 @@ impl Mover {
         loop {
             let request = http::Request::post(COPY_PATH).body(body.clone())?;
             let answer = timeout(SILENCE_MAX, self.client.request_stream(request)).await;
-            match answer
-                .context("the API server does not answer")?
-                .map_err(Failure::from)
-            {
-                Err(Failure {
-                    code: Some(409), ..
-                }) if begun.elapsed() < STOP_TIMEOUT => sleep(POLL_INTERVAL).await,
-                Err(Failure {
-                    code: Some(code @ (404 | 405)),
-                    message,
-                }) => {
-                    bail!(
-                        "the server cannot copy volumes ({code}: {}); is it upgraded?",
-                        escaped(&message)
-                    )
+            let failure = match answer.context("the API server does not answer")? {
+                Ok(lines) => return Ok(lines),
+                Err(error) => Failure::from(error),
+            };
+
+            match failure.code {
+                // The old node refuses while it is still cleaning up after a pod.
+                Some(409) if begun.elapsed() < STOP_TIMEOUT => sleep(POLL_INTERVAL).await,
+                Some(code @ (404 | 405)) => {
+                    bail!("the server cannot copy volumes ({code}: {failure}); is it upgraded?")
                 }
-                answer => return Ok(answer?),
+                _ => return Err(failure.into()),
             }
         }
-    }
-
-    /// All that follows the switch. Can be repeated.
-    pub async fn finish(&self) {
-        if let Err(error) = self.redirect_pods().await {
-            eprintln!("The volume has moved, but: {error:#}");
-        }
-        self.remove_other_copies().await;
     }
 
     async fn redirect_pods(&self) -> Result<()> {
         // The scheduler may have put a controller's new pod on the old node just as the move began.
-        self.delete_pods(|pod| !pod.owner_references().is_empty())
-            .await?;
+        for pod in self.stranded_pods().await? {
+            if !pod.owner_references().is_empty() {
+                self.delete_pod(&pod).await?;
+            }
+        }
 
-        let Plan {
-            namespace,
-            claim,
-            target,
-            ..
-        } = &self.plan;
-        let path = api::object_path("v1/persistentvolumeclaims", namespace, claim);
-        self.patch(
-            &path,
-            &json!({"metadata": {"annotations": {SELECTED_NODE: target}}}),
-        )
-        .await?;
+        let plan = &self.plan;
+        let path = api::object_path("v1/persistentvolumeclaims", &plan.namespace, &plan.claim);
+        let change = json!({"metadata": {"annotations": {SELECTED_NODE: plan.target}}});
+        self.patch(&path, &change).await?;
         Ok(())
     }
 
-    /// Treats the old copy, and those of interrupted moves, as deleted volumes.
-    async fn remove_other_copies(&self) {
-        if let Err(error) = self.try_to_remove_other_copies().await {
-            eprintln!(
-                "A copy that is not in use may be left, until you repeat the command: {error:#}"
-            );
-        }
-    }
-
-    async fn try_to_remove_other_copies(&self) -> Result<()> {
-        let plan = &self.plan;
-        let mut copies = Vec::new();
-        let mut silence = Ok(());
-        for (node, stored) in
-            stored_everywhere(&self.client, &list(&self.client, "v1/nodes", "").await?).await
-        {
-            match stored {
-                Ok(stored) => {
-                    let own = stored
-                        .into_iter()
-                        .filter(|one| one.kept.is_none() && plan.names_copy(&one.directory));
-                    copies.extend(own.map(|one| (node.clone(), one.directory)));
-                }
-                Err(failure) => silence = Err(anyhow!("node {node}: {failure}")),
-            }
-        }
-
-        // Read afterwards: a directory that was listed, and is not wanted now, never will be.
-        let volume: PersistentVolume = api::get(&self.client, &self.volume_path()).await?;
-        let is_in_use = |directory: &str| directory_of(&volume) == Some(directory);
-        // After the restore of an older backup, another copy may be the only one.
-        if !copies.iter().any(|(_, directory)| is_in_use(directory)) {
-            return silence;
-        }
-
-        let claim = format!("{}/{}", plan.namespace, plan.claim);
-        let keep = if self.may_keep(&volume).await? {
-            &claim
-        } else {
-            ""
-        };
-        let volumes: Vec<PersistentVolume> = list(&self.client, "v1/persistentvolumes", "").await?;
-        for (node, directory) in copies {
-            if !is_in_use(&directory) && !is_wanted(&directory, &volumes) {
-                let path = format!("{}/{}", path_on(&node), api::encoded(&directory));
-                let request = http::Request::delete(api::with_query(&path, &[("keep", keep)]));
-                api::send::<Value>(&self.client, request, Vec::new()).await?;
-            }
-        }
-        silence
-    }
-
-    async fn may_keep(&self, volume: &PersistentVolume) -> Result<bool> {
-        let name = volume
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.storage_class_name.as_ref());
-        let classes: Vec<StorageClass> =
-            list(&self.client, "storage.k8s.io/v1/storageclasses", "").await?;
-        let class = classes
-            .iter()
-            .find(|class| class.metadata.name.as_ref() == name);
-        Ok(!forbids_keeping(&volume.metadata)
-            && !class.is_some_and(|class| forbids_keeping(&class.metadata)))
-    }
-
-    /// Patches the volume only as `decide` has seen it. Returns the volume.
+    /// Applies the patch that `decide` returns, on condition that the volume is still as `decide`
+    /// has seen it. Returns the resulting volume.
     async fn update(
         &self,
         decide: impl Fn(&PersistentVolume) -> Result<Option<Value>>,
     ) -> Result<PersistentVolume> {
-        let path = self.volume_path();
+        let path = self.plan.volume_path();
         for _ in 0..WRITE_ATTEMPTS {
             let volume: PersistentVolume = api::get(&self.client, &path).await?;
             let Some(mut change) = decide(&volume)? else {
@@ -371,9 +309,7 @@ impl Mover {
 
             change["metadata"]["resourceVersion"] = json!(volume.resource_version());
             match self.patch(&path, &change).await {
-                Err(Failure {
-                    code: Some(409), ..
-                }) => {}
+                Err(failure) if failure.code == Some(409) => {}
                 patched => return Ok(serde_json::from_value(patched?)?),
             }
         }
@@ -386,13 +322,18 @@ impl Mover {
         api::send(&self.client, request, change.to_string().into_bytes()).await
     }
 
-    fn volume_path(&self) -> String {
-        api::object_path("v1/persistentvolumes", "", &self.plan.volume)
-    }
-
     fn pod_path(&self, pod: &Pod) -> String {
         api::object_path("v1/pods", &self.plan.namespace, &pod.name_any())
     }
+}
+
+/// Returns `None` if the connection has ended, stays silent, or sends something else.
+async fn next_progress(lines: impl AsyncBufRead + Unpin) -> Option<CopyProgress> {
+    let mut line = String::new();
+    let mut limited = lines.take(LINE_BYTES_MAX);
+
+    let read = timeout(SILENCE_MAX, limited.read_line(&mut line)).await;
+    read.ok().and_then(|_| serde_json::from_str(&line).ok())
 }
 
 fn say(line: &str) {

@@ -2,25 +2,26 @@
 
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kontiki_admin::api;
 use kontiki_rules::affinity;
 use kontiki_rules::annotations::VOLUME_DIRECTORY;
-use kontiki_rules::local_volumes::{Move, directory_of, node_of};
+use kontiki_rules::local_volumes::{HOSTNAME, Move, directory_of, node_of};
 use kontiki_rules::text::escaped;
 use kube::ResourceExt as _;
-
-pub const HOSTNAME: &str = "kubernetes.io/hostname";
 
 #[derive(Debug)]
 pub struct Plan {
     pub namespace: String,
     pub claim: String,
     pub volume: String,
+    /// The node that has the volume.
     pub source: String,
     pub source_directory: String,
+    /// The node that gets the volume.
     pub target: String,
-    /// The target's label [`HOSTNAME`].
+    /// The value of the target's label [`HOSTNAME`].
     pub target_host: String,
-    /// Where the target has its volumes.
+    /// The directory in which the target has its volumes.
     pub target_parent: String,
     /// What the user has to know before the move.
     notes: Vec<String>,
@@ -34,28 +35,9 @@ impl Plan {
         pods: &[Pod],
         target: &str,
     ) -> Result<Self> {
-        let name = volume.name_any();
-        // A tenant can name any volume in a claim.
-        let holder = volume
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.claim_ref.as_ref()?.uid.clone());
-        ensure!(
-            holder == claim.uid(),
-            "the claim is not bound to the volume {name}"
-        );
-        ensure!(
-            claim.metadata.deletion_timestamp.is_none(),
-            "the claim is being deleted"
-        );
-        ensure!(
-            claim
-                .owner_references()
-                .iter()
-                .all(|owner| owner.kind != "Pod"),
-            "the volume is ephemeral, so it ends with its pod"
-        );
+        ensure_movable(claim, volume)?;
 
+        let name = volume.name_any();
         let directory = directory_of(volume)
             .with_context(|| format!("{name} is not a volume of the built-in provisioner"))?;
         let source = node_of(volume, nodes)
@@ -76,9 +58,9 @@ impl Plan {
 
         let users = pods.iter().filter(|pod| needs(pod, &claim.name_any()));
         let mut notes: Vec<String> = users.flat_map(|pod| fate(pod, node)).collect();
-        notes.extend(
-            Move::of(volume).map(|other| format!("End the unfinished move to {}", other.node)),
-        );
+        if let Some(unfinished) = Move::of(volume) {
+            notes.push(format!("End the unfinished move to {}", unfinished.node));
+        }
 
         Ok(Self {
             namespace: claim.namespace().unwrap_or_default(),
@@ -91,6 +73,15 @@ impl Plan {
             target_parent: parent.clone(),
             notes,
         })
+    }
+
+    /// Returns the claim as `NAMESPACE/NAME`.
+    pub fn claim_key(&self) -> String {
+        format!("{}/{}", self.namespace, self.claim)
+    }
+
+    pub fn volume_path(&self) -> String {
+        api::object_path("v1/persistentvolumes", "", &self.volume)
     }
 
     /// Names the directory for one attempt to move the volume.
@@ -112,15 +103,12 @@ impl Plan {
         suffix.is_empty() || is_of_attempt || directory == self.source_directory
     }
 
+    /// Returns the steps that the user confirms.
     pub fn text(&self) -> String {
-        let Self {
-            namespace,
-            claim,
-            source,
-            target,
-            ..
-        } = self;
-        let last = format!("Move the volume of {namespace}/{claim} from {source} to {target}");
+        let Self { source, target, .. } = self;
+        let claim = self.claim_key();
+        let last = format!("Move the volume of {claim} from {source} to {target}");
+
         let steps: String = self
             .notes
             .iter()
@@ -129,6 +117,31 @@ impl Plan {
             .collect();
         format!("This will:\n{steps}")
     }
+}
+
+fn ensure_movable(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<()> {
+    // A tenant can name any volume in a claim, so the volume has to name the claim too.
+    let holder = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.claim_ref.as_ref()?.uid.clone());
+    ensure!(
+        holder == claim.uid(),
+        "the claim is not bound to the volume {}",
+        volume.name_any()
+    );
+
+    ensure!(
+        claim.metadata.deletion_timestamp.is_none(),
+        "the claim is being deleted"
+    );
+
+    let owners = claim.owner_references();
+    ensure!(
+        owners.iter().all(|owner| owner.kind != "Pod"),
+        "the volume is ephemeral, so it ends with its pod"
+    );
+    Ok(())
 }
 
 /// Whether one of the volumes is in the directory, or is moving there.
@@ -160,8 +173,10 @@ fn claims_of(pod: &Pod) -> impl Iterator<Item = &str> {
     volumes.filter_map(|volume| Some(volume.persistent_volume_claim.as_ref()?.claim_name.as_str()))
 }
 
+/// Says what the move does to a pod of the claim. A pod without a node stays, and gets no note.
 fn fate(pod: &Pod, target: &Node) -> Option<String> {
     node_name(pod)?;
+
     let outlook = if pod.owner_references().is_empty() {
         ", WHICH NOTHING CREATES AGAIN"
     } else if !affinity::accepts(pod, target) {
@@ -185,21 +200,37 @@ mod tests {
 
     /// Plans to move the volume `pvc-c` from node `a` to node `b`, after a change to one field.
     fn plan_with(pointer: &str, value: Value) -> Result<Plan> {
-        let node = |name: &str| json!({"metadata": {"name": name, "labels": {HOSTNAME: name}, "annotations": {VOLUME_DIRECTORY: "/v"}}});
-        let owner =
-            json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "s"});
+        let node = |name: &str| {
+            json!({"metadata": {
+                "name": name, "labels": {HOSTNAME: name}, "annotations": {VOLUME_DIRECTORY: "/v"},
+            }})
+        };
+        let owners =
+            json!([{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "s"}]);
         let on_a =
             json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": ["a"]}]});
         let mut all = json!({
-            "claim": {"metadata": {"namespace": "shop", "name": "data", "uid": "c", "ownerReferences": [owner]}},
+            "claim": {"metadata": {
+                "namespace": "shop", "name": "data", "uid": "c", "ownerReferences": owners,
+            }},
             "volume": {
-                "metadata": {"name": "pvc-c", "annotations": {"pv.kubernetes.io/provisioned-by": "kontiki/local-path"}},
-                "spec": {"claimRef": {"uid": "c"}, "local": {"path": "/v/pvc-c"}, "nodeAffinity": {"required": {"nodeSelectorTerms": [on_a]}}},
+                "metadata": {
+                    "name": "pvc-c",
+                    "annotations": {"pv.kubernetes.io/provisioned-by": "kontiki/local-path"},
+                },
+                "spec": {
+                    "claimRef": {"uid": "c"},
+                    "local": {"path": "/v/pvc-c"},
+                    "nodeAffinity": {"required": {"nodeSelectorTerms": [on_a]}},
+                },
             },
             "nodes": [node("a"), node("b")],
             "pod": {
-                "metadata": {"name": "db-0", "ownerReferences": [owner]},
-                "spec": {"containers": [], "nodeName": "a", "nodeSelector": {}, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]},
+                "metadata": {"name": "db-0", "ownerReferences": owners},
+                "spec": {
+                    "containers": [], "nodeName": "a", "nodeSelector": {},
+                    "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}],
+                },
             },
         });
         *all.pointer_mut(pointer).unwrap() = value;
@@ -248,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_that_cannot_work_is_refused_and_the_fate_of_pods_is_told() {
+    fn the_plan_says_what_happens_to_each_pod() {
         let table = [
             (
                 "/pod/metadata/name",
@@ -265,6 +296,17 @@ mod tests {
                 json!({HOSTNAME: "a"}),
                 "EXCLUDES THE NEW NODE",
             ),
+        ];
+
+        for (pointer, value, expected) in table {
+            let text = plan_with(pointer, value).unwrap().text();
+            assert!(text.contains(expected), "{pointer}: {text}");
+        }
+    }
+
+    #[test]
+    fn a_move_that_cannot_work_is_refused() {
+        let table = [
             (
                 "/volume/spec/claimRef/uid",
                 json!("other"),
@@ -288,11 +330,10 @@ mod tests {
                 "no directory for volumes",
             ),
         ];
-        for (pointer, value, expected) in table {
-            let plan = plan_with(pointer, value);
 
-            let said = plan.map_or_else(|error| error.to_string(), |plan| plan.text());
-            assert!(said.contains(expected), "{pointer}: {said}");
+        for (pointer, value, expected) in table {
+            let refusal = plan_with(pointer, value).unwrap_err().to_string();
+            assert!(refusal.contains(expected), "{pointer}: {refusal}");
         }
     }
 }
