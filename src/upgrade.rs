@@ -18,3 +18,4 @@ pub mod package;
 pub mod program;
 pub mod service;
 mod stage;
+mod subprocess;

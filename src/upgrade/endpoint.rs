@@ -3,10 +3,11 @@
 //! The API server and the agent's server have checked that the caller is an administrator. The
 //! state is in [`Files`], because each trial replaces this process.
 
+use std::fmt;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -22,10 +23,11 @@ use super::files::{Entry, Files, Order};
 use super::guard::holds_within;
 use super::helper::{self, Task};
 use super::limits::{GUARD_START_TIMEOUT, PACKAGE_BYTES_MAX};
-use super::message::{Answer, Installation, Progress, Release, Request, ServiceId, Standing};
+use super::message::{
+    Answer, Description, Installation, Progress, Release, Request, ServiceId, Verdict,
+};
 use super::owner::Owner;
 use super::package::Digest;
-use super::program::Program;
 use super::service::{self, Service};
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -39,13 +41,33 @@ pub struct Flags {
 pub struct Endpoint {
     files: Files,
     service: Service,
-    /// Why this service takes no part in upgrades.
-    exemption: Option<&'static str>,
+    exemption: Option<Exemption>,
     /// Requests that change something run one at a time.
     turn: Mutex<()>,
 }
 
+/// Why a service takes no part in upgrades.
+#[derive(Clone, Copy)]
+enum Exemption {
+    OptedOut,
+    Development,
+    /// The guard would die together with the new program.
+    FirstProcess,
+}
+
+impl fmt::Display for Exemption {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::OptedOut => "it runs with --no-upgrade",
+            Self::Development => "it belongs to `kontiki dev`",
+            Self::FirstProcess => "it is the first process of a container",
+        })
+    }
+}
+
 impl Flags {
+    /// Makes the endpoint. A process that runs alone also begins to follow the guard's signals,
+    /// which otherwise go to its parent.
     pub fn endpoint(
         self,
         data_dir: &Path,
@@ -59,21 +81,16 @@ impl Flags {
         let data_dir = std::path::absolute(data_dir).context("--data-dir")?;
         let service = Service::of_this_process(&data_dir, ends_with_parent)?;
         let exemption = match &service {
-            _ if self.no_upgrade => Some("it runs with --no-upgrade"),
-            None => Some("it belongs to `kontiki dev`"),
-            // The guard would die together with the new program.
-            Some(service) if service.pid == 1 => Some("it is the first process of a container"),
+            _ if self.no_upgrade => Some(Exemption::OptedOut),
+            None => Some(Exemption::Development),
+            Some(service) if service.pid == 1 => Some(Exemption::FirstProcess),
             Some(_) => None,
         };
 
-        let pid = std::process::id();
+        // An exempt process still describes itself.
         let service = match service {
             Some(service) => service,
-            None => Service {
-                pid,
-                program: Program::of_process(pid)?,
-                dir: data_dir.clone(),
-            },
+            None => Service::of_process(std::process::id(), &data_dir)?,
         };
         Ok(Arc::new(Endpoint {
             files: Files { data_dir },
@@ -85,7 +102,7 @@ impl Flags {
 }
 
 impl Endpoint {
-    /// The handler's result is an [`Answer`].
+    /// Returns the handler of the route, which turns the body of a request into an [`Answer`].
     pub fn handler(self: Arc<Self>) -> impl Fn(Bytes) -> BoxFuture<'static, Value> + Send + Sync {
         move |message| {
             let endpoint = self.clone();
@@ -99,35 +116,40 @@ impl Endpoint {
         }
     }
 
+    /// Blocks on the disk and on the helper. A request without a result is answered with `null`.
     fn answer(&self, message: &[u8]) -> Result<Value> {
         let (request, payload) = Request::decode(message).context("cannot read the request")?;
-        let is_question = matches!(request, Request::Describe | Request::Progress);
-        if let Some(why) = self.exemption.filter(|_| !is_question) {
-            bail!("{why}");
-        }
-        let _turn =
-            (!is_question).then(|| self.turn.lock().unwrap_or_else(PoisonError::into_inner));
 
-        match request {
-            Request::Describe => return Ok(serde_json::to_value(self.describe()?)?),
-            Request::Progress => return Ok(json!(self.progress()?)),
-            Request::Judge(verdict) if self.files.is_guarded() => {
-                self.files.write(Entry::Verdict, &verdict)?;
-            }
-            // The trial is over, and the command learns its outcome from the progress.
-            Request::Judge(_) => {}
-            _ if self.files.is_guarded() => bail!("it is in the middle of an upgrade"),
-            Request::Upload { offset } => self.receive(offset, payload)?,
-            Request::Stage { package, program } => {
-                return Ok(json!(self.stage(&package, program)?));
-            }
-            Request::Try { program, timeout } => self.start_trial(program, timeout)?,
-            Request::Discard => self.discard()?,
-        }
-        Ok(Value::Null)
+        Ok(match request {
+            Request::Describe => serde_json::to_value(self.describe()?)?,
+            Request::Progress => json!(self.progress()?),
+            Request::Judge(verdict) => json!(self.judge(verdict)?),
+            Request::Upload { offset } => json!(self.receive(offset, payload)?),
+            Request::Stage { package, program } => json!(self.stage(&package, program)?),
+            Request::Try { program, timeout } => json!(self.start_trial(program, timeout)?),
+            Request::Discard => json!(self.discard()?),
+        })
     }
 
-    fn describe(&self) -> Result<Standing> {
+    /// Admits a request that changes something, once the earlier requests have finished.
+    fn take_turn(&self) -> Result<MutexGuard<'_, ()>> {
+        if let Some(exemption) = self.exemption {
+            bail!("{exemption}");
+        }
+        Ok(self.turn.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Like [`Self::take_turn`], for a request that would disturb a trial.
+    fn take_turn_between_trials(&self) -> Result<MutexGuard<'_, ()>> {
+        let turn = self.take_turn()?;
+        ensure!(
+            !self.files.is_guarded(),
+            "it is in the middle of an upgrade"
+        );
+        Ok(turn)
+    }
+
+    fn describe(&self) -> Result<Description> {
         let program = &self.service.program.installed;
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
         let progress = self.progress()?;
@@ -137,7 +159,7 @@ impl Endpoint {
             None
         };
 
-        Ok(Standing {
+        Ok(Description {
             installation: Installation {
                 host_name: net::host_name()?,
                 boot_id: boot_id.context("cannot read the boot id")?,
@@ -147,14 +169,14 @@ impl Endpoint {
             version: crate::version::VERSION.to_owned(),
             installed: Digest::of_file(program)?,
             owner: Owner::of(program)?,
-            exemption: self.exemption.map(str::to_owned),
+            exemption: self.exemption.map(|exemption| exemption.to_string()),
             on_trial: trial.map(|order| order.program),
             progress,
         })
     }
 
     fn progress(&self) -> Result<Progress> {
-        // This comes first: once the guard has gone, the rest is final.
+        // The lock is read first: once the guard has gone, the other fields are final.
         let is_guarded = self.files.is_guarded();
 
         Ok(Progress {
@@ -165,7 +187,19 @@ impl Endpoint {
         })
     }
 
+    fn judge(&self, verdict: Verdict) -> Result<()> {
+        let _turn = self.take_turn()?;
+
+        // Without a guard the trial is over, and the command learns its outcome from the progress.
+        if self.files.is_guarded() {
+            self.files.write(Entry::Verdict, &verdict)?;
+        }
+        Ok(())
+    }
+
     fn receive(&self, offset: u64, chunk: &[u8]) -> Result<()> {
+        let _turn = self.take_turn_between_trials()?;
+
         let end = offset.saturating_add(chunk.len() as u64);
         ensure!(end <= PACKAGE_BYTES_MAX, "the package is too large");
         if offset == 0 {
@@ -187,6 +221,8 @@ impl Endpoint {
     }
 
     fn stage(&self, package: &Digest, program: Digest) -> Result<Release> {
+        let _turn = self.take_turn_between_trials()?;
+
         let received = Digest::of_file(&self.files.path(Entry::Package))?;
         ensure!(received == *package, "the package has arrived damaged");
 
@@ -196,6 +232,8 @@ impl Endpoint {
     }
 
     fn start_trial(&self, program: Digest, timeout: Duration) -> Result<()> {
+        let _turn = self.take_turn_between_trials()?;
+
         tracing::info!(%program, "upgrade: an administrator has started the trial of a new program");
         self.files.remove(Entry::Verdict)?;
         self.files.remove(Entry::Failure)?;
@@ -210,7 +248,9 @@ impl Endpoint {
     }
 
     fn discard(&self) -> Result<()> {
-        // On a full disk, this makes room for the order.
+        let _turn = self.take_turn_between_trials()?;
+
+        // The package goes first, which on a full disk makes room for the order.
         self.files.remove(Entry::Package)?;
 
         let Some(last) = self.files.read::<Order>(Entry::Order)? else {

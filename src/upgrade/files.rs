@@ -1,6 +1,6 @@
 //! The folder `upgrade` in a data directory, through which the endpoint and the helper talk.
 //!
-//! They are of different releases while a program is on trial, so these files never change their
+//! The two are of different releases while a program is on trial, so these files never change their
 //! meaning.
 
 use std::fs::{self, File};
@@ -25,6 +25,7 @@ pub struct Files {
 
 #[derive(Clone, Copy)]
 pub enum Entry {
+    /// The package, as far as it is uploaded.
     Package,
     /// The helper's [`Order`].
     Order,
@@ -36,6 +37,7 @@ pub enum Entry {
     Installing,
 }
 
+/// The endpoint's instructions for the helper.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Order {
@@ -85,13 +87,15 @@ impl Files {
         unless_missing(fs::remove_file(&path), &path)
     }
 
-    /// A guard holds this lock for as long as it lives.
+    /// Locks the folder until the returned file is dropped. A guard holds the lock for as long as
+    /// it lives.
     pub fn lock(&self) -> io::Result<File> {
         let folder = File::open(self.folder())?;
         flock(&folder, FlockOperation::LockExclusive)?;
         Ok(folder)
     }
 
+    /// Whether a guard is alive.
     pub fn is_guarded(&self) -> bool {
         File::open(self.folder())
             .is_ok_and(|folder| flock(folder, FlockOperation::NonBlockingLockShared).is_err())

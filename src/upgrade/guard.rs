@@ -1,17 +1,18 @@
 //! Guards the trial of a new program: installs it on the verdict `Keep`, and otherwise brings the
-//! old one back.
+//! old program back.
 //!
-//! The guard is a process of the old program, and needs neither the new one nor the command. It
-//! alone changes the installed file, so a late verdict cannot race with the deadline.
+//! The guard is a process of the old program, and needs neither the new program nor the command.
+//! Only the guard changes the installed file, so a late verdict cannot race with the deadline.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use kontiki_admin::local;
 use kontiki_data_dir::format;
 use rustix::process::Signal;
@@ -19,10 +20,11 @@ use rustix::process::Signal;
 use super::files::{Entry, Files, Order};
 use super::limits::{HAND_BACK_TIMEOUT, SUPERVISOR_TIMEOUT};
 use super::message::{Runs, Verdict};
-use super::owner::{self, Owner};
+use super::owner::Owner;
 use super::package::Digest;
 use super::service::{START_INSTALLED, START_STAGED, Service};
 use super::stage;
+use super::subprocess::output_of;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -54,18 +56,9 @@ pub fn run(files: &Files, order: &Order) -> Result<()> {
 
     let outcome = guard
         .try_staged()
-        .or_else(|why| guard.unless_irreversible(why));
-    let outcome = outcome.and_then(|()| guard.install());
-    let recorded = match &outcome {
-        Ok(()) => {
-            tracing::info!("upgrade: the new program is installed");
-            Ok(())
-        }
-        Err(why) => {
-            tracing::error!("upgrade: {why:#}: returning to the installed program");
-            files.write(Entry::Failure, &format!("{why:#}"))
-        }
-    };
+        .or_else(|why| guard.unless_irreversible(why))
+        .and_then(|()| guard.install());
+    let recorded = record(outcome, files);
 
     // No failure may keep the service from running. The staged file goes first, so that a service
     // that is still shutting down cannot start it afterwards.
@@ -73,23 +66,32 @@ pub fn run(files: &Files, order: &Order) -> Result<()> {
     guard.run_installed().and(discarded).and(recorded)
 }
 
+/// Logs the outcome of a trial, and leaves a failure where the endpoint reads it.
+fn record(outcome: Result<()>, files: &Files) -> Result<()> {
+    let Err(why) = outcome else {
+        tracing::info!("upgrade: the new program is installed");
+        return Ok(());
+    };
+
+    tracing::error!("upgrade: {why:#}: returning to the installed program");
+    files.write(Entry::Failure, &format!("{why:#}"))
+}
+
 impl Guard<'_> {
-    /// Succeeds on the verdict `Keep`.
+    /// Restarts the service with the staged program, and succeeds on the verdict `Keep`.
     fn try_staged(&self) -> Result<()> {
-        let Order {
-            program, timeout, ..
-        } = self.order;
         let staged = Digest::of_file(&self.service.program.staged())?;
         ensure!(
-            staged == *program,
+            staged == self.order.program,
             "another program has been staged meanwhile"
         );
 
-        // It runs the staged program already if an earlier guard was killed.
+        // The service runs the staged program already if an earlier guard was killed.
         if self.service.runs() != Some(Runs::Staged) {
             self.service.signal(START_STAGED);
         }
 
+        let timeout = self.order.timeout;
         let begun = Instant::now();
         loop {
             ensure!(
@@ -99,7 +101,7 @@ impl Guard<'_> {
             match self.files.read(Entry::Verdict)? {
                 Some(Verdict::Keep) => return Ok(()),
                 Some(Verdict::Revert) => bail!("the cluster was not healthy with the new program"),
-                None if begun.elapsed() > *timeout => {
+                None if begun.elapsed() > timeout => {
                     bail!("nobody has confirmed the new program within {timeout:?}")
                 }
                 None => std::thread::sleep(POLL_INTERVAL),
@@ -107,14 +109,15 @@ impl Guard<'_> {
         }
     }
 
-    /// Turns a failed trial into a passed one where there is no old program to return to.
+    /// Lets a failed trial pass if the service cannot return to the old program.
     fn unless_irreversible(&self, why: anyhow::Error) -> Result<()> {
         if let Err(format::FormatError::Newer { found, .. }) = format::check(&self.files.data_dir) {
             tracing::warn!("upgrade: {why:#}, but the old program cannot read data format {found}");
             return Ok(());
         }
 
-        // The guard of another service has installed it, and dpkg may have restarted this one.
+        // The guard of another service has installed the program, and dpkg may have restarted this
+        // service.
         if self.is_installed() {
             Ok(())
         } else {
@@ -130,31 +133,42 @@ impl Guard<'_> {
         }
 
         let package = self.files.path(Entry::Package);
-        let owner = Owner::of(&program.installed)?;
-        match owner.map_or(Ok(None), |it| it.installation(&package))? {
-            Some(mut installation) => {
-                self.files.write(Entry::Installing, &())?;
-                owner::run(&mut installation).context("the package cannot be installed")?;
-                ensure!(
-                    self.is_installed(),
-                    "the package has not replaced {}",
-                    program.installed.display()
-                );
-            }
-            None => {
-                let rename = || {
-                    fs::rename(program.staged(), &program.installed)?;
-                    File::open(program.installed.with_file_name("."))?.sync_all()
-                };
-                rename()
-                    .with_context(|| format!("cannot replace {}", program.installed.display()))?;
-            }
+        let installation = match Owner::of(&program.installed)? {
+            Some(owner) => owner.installation(&package)?,
+            None => None,
+        };
+        match installation {
+            Some(command) => self.install_with(command)?,
+            None => self
+                .rename_staged()
+                .with_context(|| format!("cannot replace {}", program.installed.display()))?,
         }
         self.files.remove(Entry::Installing)
     }
 
+    fn install_with(&self, mut installation: Command) -> Result<()> {
+        // Unlike a rename, a package manager can be interrupted halfway.
+        self.files.write(Entry::Installing, &())?;
+        output_of(&mut installation).context("the package cannot be installed")?;
+
+        ensure!(
+            self.is_installed(),
+            "the package has not replaced {}",
+            self.service.program.installed.display()
+        );
+        Ok(())
+    }
+
+    fn rename_staged(&self) -> io::Result<()> {
+        let program = &self.service.program;
+        fs::rename(program.staged(), &program.installed)?;
+        File::open(program.installed.with_file_name("."))?.sync_all()
+    }
+
+    /// Whether the installed file is the new program.
     fn is_installed(&self) -> bool {
-        Digest::of_file(&self.service.program.installed).is_ok_and(|it| it == self.order.program)
+        let installed = Digest::of_file(&self.service.program.installed);
+        installed.is_ok_and(|digest| digest == self.order.program)
     }
 
     /// Leaves the service running the installed program, whichever that is by now.
@@ -184,9 +198,7 @@ impl Starter {
 
         let process = format!("/proc/{}", service.pid);
         let words = strings(&fs::read(format!("{process}/cmdline"))?);
-        let (name, arguments) = words
-            .split_first()
-            .ok_or_else(|| anyhow!("it has exited"))?;
+        let (name, arguments) = words.split_first().context("it has exited")?;
         let mut command = Command::new(&service.program.installed);
         command.arg0(name).args(arguments).env_clear();
 
@@ -202,10 +214,10 @@ impl Starter {
 
     fn start(&mut self, service: &Service, files: &Files) -> Result<()> {
         match self {
-            // Kontiki's units restart by themselves, and one that an operator has stopped stays so.
+            // Kontiki's units restart by themselves, unless an operator has stopped them.
             Self::Systemd { unit } => {
                 let systemctl =
-                    |verb| owner::run(Command::new("systemctl").args([verb, unit.as_str()]));
+                    |verb| output_of(Command::new("systemctl").args([verb, unit.as_str()]));
                 if holds_within(SUPERVISOR_TIMEOUT, || systemctl("is-failed").is_ok()) {
                     systemctl("start")?;
                 }
@@ -225,11 +237,13 @@ impl Starter {
 
 /// Splits a file of `/proc` in which each string ends with a NUL.
 fn strings(file: &[u8]) -> Vec<OsString> {
-    let all = file.split_inclusive(|byte| *byte == 0);
-    all.map(|it| OsStr::from_bytes(it.strip_suffix(b"\0").unwrap_or(it)).to_owned())
+    file.split_inclusive(|byte| *byte == 0)
+        .map(|string| string.strip_suffix(b"\0").unwrap_or(string))
+        .map(|string| OsStr::from_bytes(string).to_owned())
         .collect()
 }
 
+/// Blocks until the condition holds. Returns `false` if the timeout passes first.
 pub(super) fn holds_within(timeout: Duration, condition: impl Fn() -> bool) -> bool {
     let begun = Instant::now();
     while !condition() {

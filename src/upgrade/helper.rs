@@ -7,12 +7,12 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::ValueEnum as _;
 
 use super::files::{Entry, Files, Order};
 use super::message::Release;
-use super::owner::run as output_of;
+use super::subprocess::output_of;
 use super::{guard, stage};
 use crate::process::logging;
 
@@ -33,8 +33,8 @@ pub(super) enum Task {
     Stage,
     Discard,
     Guard,
-    // It starts a guard and exits, so that init reaps the guard. The service forgets its children
-    // when it executes another program.
+    // This task starts a guard and exits, so that init reaps the guard. The service forgets its
+    // children when it executes another program.
     Detach,
 }
 
@@ -43,11 +43,15 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         println!("{}", serde_json::to_string(&Release::own())?);
         return Ok(());
     };
+
     let files = Files { data_dir };
     let order: Order = files.read(Entry::Order)?.context("there is no order")?;
 
     match task {
-        Task::Stage => println!("{}", serde_json::to_string(&stage::run(&files, &order)?)?),
+        Task::Stage => {
+            let release = stage::run(&files, &order)?;
+            println!("{}", serde_json::to_string(&release)?);
+        }
         Task::Discard => stage::discard(&files, &order.service.program)?,
         Task::Detach => drop(command(Task::Guard, &files, &order).spawn()?),
         Task::Guard => {
@@ -69,20 +73,23 @@ pub(super) fn call(task: Task, files: &Files, order: &Order) -> Result<String> {
     output_of(&mut helper)
 }
 
+/// Starts a guard that outlives the service. The guard may not hold its lock yet when this returns.
 pub(super) fn start_guard(files: &Files, order: &Order) -> Result<()> {
     files.write(Entry::Order, order)?;
 
     if is_systemd_needed(order) {
-        return output_of(&mut in_unit(&command(Task::Guard, files, order), &[])).map(drop);
+        let guard = command(Task::Guard, files, order);
+        return output_of(&mut in_unit(&guard, &[])).map(drop);
     }
+
     // The guard shares the service's output, and passes it on if it has to start the service.
     let status = command(Task::Detach, files, order).status();
     let status = status.context("cannot start the guard")?;
-    anyhow::ensure!(status.success(), "cannot start the guard ({status})");
+    ensure!(status.success(), "cannot start the guard ({status})");
     Ok(())
 }
 
-/// Only root may create units.
+/// Whether the helper has to run in a unit of its own. Only root may create units.
 fn is_systemd_needed(order: &Order) -> bool {
     rustix::process::geteuid().is_root() && order.service.unit().is_some()
 }
@@ -92,15 +99,15 @@ fn command(task: Task, files: &Files, order: &Order) -> Command {
     let mut command = Command::new(&order.service.program.installed);
     command
         .args([COMMAND, task.get_name()])
-        .arg(&files.data_dir);
-    command.stdin(Stdio::null());
+        .arg(&files.data_dir)
+        .stdin(Stdio::null());
     command
 }
 
 fn in_unit(helper: &Command, flags: &[&str]) -> Command {
     let mut command = Command::new("systemd-run");
-    command.args(["--quiet", "--collect", "--description=Kontiki upgrade"]);
     command
+        .args(["--quiet", "--collect", "--description=Kontiki upgrade"])
         .args(flags)
         .arg(helper.get_program())
         .args(helper.get_args());

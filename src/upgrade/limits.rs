@@ -14,7 +14,7 @@ pub const DOWNLOAD_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// A machine that takes longer to report its progress counts as down.
 pub const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for a request that moves or hashes a program.
+/// A request that moves or hashes a program fails if it takes longer.
 pub const WORK_TIMEOUT: Duration = Duration::from_secs(240);
 /// A new program that takes longer to describe itself is refused.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,7 +29,7 @@ pub const STEADY_DURATION: Duration = Duration::from_secs(5);
 /// A member that is more entries behind has not caught up.
 pub const MEMBER_LAG_MAX: u64 = 1000;
 
-/// A program on trial that takes longer to make way for the installed one is killed.
+/// A program on trial that takes longer to make way for the installed program is killed.
 pub const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The guard starts a dead service itself unless a supervisor does so sooner.
 pub const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(3);

@@ -20,25 +20,18 @@ pub type Answer<T> = Result<T, String>;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Request {
-    /// The answer is a [`Standing`].
+    /// Asks for a [`Description`].
     Describe,
-    /// The answer is a [`Progress`].
+    /// Asks for the [`Progress`], which is cheap enough to poll.
     Progress,
-    /// Offset 0 begins a new package.
-    Upload {
-        offset: u64,
-    },
-    /// Checks the uploaded package, and puts its program beside the installed one. The answer is a
-    /// [`Release`].
-    Stage {
-        package: Digest,
-        program: Digest,
-    },
+    /// Appends the request's payload to the package. Offset 0 begins a new package.
+    Upload { offset: u64 },
+    /// Checks the uploaded package, and puts its program beside the installed program. The answer
+    /// is a [`Release`].
+    Stage { package: Digest, program: Digest },
     /// Restarts with the staged program. Without a verdict in time, the trial fails.
-    Try {
-        program: Digest,
-        timeout: Duration,
-    },
+    Try { program: Digest, timeout: Duration },
+    /// Ends the trial. It has no effect if the trial is over.
     Judge(Verdict),
     /// Removes the package and the staged program.
     Discard,
@@ -51,12 +44,15 @@ pub enum Verdict {
     Revert,
 }
 
+/// What a server or a node agent says about its service.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Standing {
+pub struct Description {
     pub installation: Installation,
     pub service: ServiceId,
+    /// The release of the running program.
     pub version: String,
+    /// The checksum of the installed file.
     pub installed: Digest,
     pub owner: Option<Owner>,
     /// Why this service takes no part in upgrades.
@@ -79,10 +75,12 @@ pub struct Installation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceId(pub PathBuf);
 
+/// How far the upgrade of a service has come.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
     pub runs: Runs,
+    /// Whether a guard is alive, so that the trial's outcome is still open.
     pub is_guarded: bool,
     /// Whether an installation has begun and not ended, so that a package may be half configured.
     pub is_installing: bool,
@@ -96,7 +94,7 @@ pub struct Progress {
 pub enum Runs {
     Installed,
     Staged,
-    /// The service runs another file, such as one that has been replaced since.
+    /// The service runs another file, such as an installed file that has been replaced since.
     Other,
 }
 
@@ -127,6 +125,7 @@ impl Request {
         message
     }
 
+    /// Splits a message into its request and its payload.
     pub fn decode(message: &[u8]) -> serde_json::Result<(Self, &[u8])> {
         let mut parts = message.splitn(2, |byte| *byte == b'\n');
         let request = serde_json::from_slice(parts.next().unwrap_or_default())?;

@@ -2,12 +2,13 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::package::{Kind, read_installer};
+use super::subprocess::output_of;
 
 /// Each of these commands exits with 0 if a package owns the file.
 const OTHER_MANAGERS: [(&str, &[&str]); 3] = [
@@ -20,6 +21,7 @@ const MANIFEST: &str = "share/kontiki/installed-files";
 /// dpkg refuses to run without its tools, which a service's `PATH` may lack.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// The package manager or script that has installed the program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Owner {
@@ -30,12 +32,14 @@ pub enum Owner {
     Installer {
         prefix: PathBuf,
     },
+    /// The owner is a package manager for which Kontiki has no packages.
     Other {
         manager: String,
     },
 }
 
 impl Owner {
+    /// Returns `None` for a program that was copied into place.
     pub fn of(program: &Path) -> Result<Option<Self>> {
         if let Some(found) = search("dpkg-query", &["--search"], program)? {
             let package = found.split(':').next().unwrap_or_default().to_owned();
@@ -57,7 +61,8 @@ impl Owner {
         }))
     }
 
-    /// The command that installs the package. `None` if the program may be replaced directly.
+    /// Returns the command that installs the package in `file`, or `None` if the program may be
+    /// replaced directly.
     ///
     /// # Errors
     /// If a package manager owns the program, and cannot install this package in its place.
@@ -75,10 +80,9 @@ impl Owner {
 }
 
 fn dpkg(package: &str, file: &Path) -> Result<Command> {
-    let name = run(Command::new("dpkg-deb")
-        .arg("--field")
-        .arg(file)
-        .arg("Package"))?;
+    let mut query = Command::new("dpkg-deb");
+    query.arg("--field").arg(file).arg("Package");
+    let name = output_of(&mut query)?;
     ensure!(
         name == package,
         "its program belongs to the package {package}, not to {name}"
@@ -118,19 +122,4 @@ fn search(manager: &str, words: &[&str], file: &Path) -> Result<Option<String>> 
             String::from_utf8_lossy(&output.stderr).trim()
         ),
     }
-}
-
-/// Runs a command that has to succeed, and returns its output.
-pub(super) fn run(command: &mut Command) -> Result<String> {
-    let name = command.get_program().display().to_string();
-    let output = command.stdin(Stdio::null()).output();
-    let output = output.with_context(|| format!("cannot run {name}"))?;
-
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    match complaint.trim() {
-        _ if output.status.success() => {}
-        "" => bail!("{name} has failed ({})", output.status),
-        complaint => bail!("{}", complaint.trim_start_matches("kontiki: ")),
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

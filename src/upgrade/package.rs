@@ -37,10 +37,10 @@ impl Digest {
     }
 
     pub fn of_file(path: &Path) -> Result<Self> {
-        let digest = File::open(path).map_err(Into::into);
-        digest
-            .and_then(|file| copy(file, &mut io::sink()))
-            .with_context(|| format!("cannot read {}", path.display()))
+        let unreadable = || format!("cannot read {}", path.display());
+
+        let file = File::open(path).with_context(unreadable)?;
+        copy(file, &mut io::sink()).with_context(unreadable)
     }
 }
 
@@ -51,7 +51,7 @@ impl std::fmt::Display for Digest {
 }
 
 impl Kind {
-    /// The first bytes decide, because a download has no name.
+    /// Tells the kind by the first bytes, because a download has no name.
     pub fn of(package: &Path) -> io::Result<Self> {
         let mut start = Vec::new();
         File::open(package)?.take(8).read_to_end(&mut start)?;
@@ -73,7 +73,7 @@ pub fn extract_program(package: &Path, output: &mut dyn Write) -> Result<Digest>
     }
 }
 
-/// The text of a tarball's `install.sh`.
+/// Returns the text of a tarball's `install.sh`.
 pub fn read_installer(tarball: &Path) -> Result<String> {
     let mut script = Vec::new();
     from_tarball(tarball, INSTALLER, &mut script)?;
@@ -85,7 +85,7 @@ fn from_tarball(tarball: &Path, name: &str, output: &mut dyn Write) -> Result<Di
     from_archive(archive, name, output).context("cannot unpack the tarball")
 }
 
-/// dpkg knows the compressions of its own packages.
+/// Unpacks with `dpkg-deb`, which knows each compression that a package may have.
 fn from_deb(package: &Path, output: &mut dyn Write) -> Result<Digest> {
     let mut child = Command::new("dpkg-deb")
         .arg("--fsys-tarfile")
@@ -121,6 +121,7 @@ fn from_archive(archive: impl Read, name: &str, output: &mut dyn Write) -> Resul
     digest.with_context(|| format!("it has no {name}"))
 }
 
+/// Copies at most [`PACKAGE_BYTES_MAX`], and returns the checksum of the bytes.
 fn copy(mut input: impl Read, output: &mut dyn Write) -> Result<Digest> {
     let mut hash = Sha256::new();
     let mut buffer = vec![0; CHUNK_BYTES];

@@ -1,10 +1,11 @@
-//! Where the installed program and the staged one are.
+//! Locates the installed program and the staged program.
 //!
-//! The staged program is in a directory beside the installed one. There it may be executed, one
+//! The staged program is in a directory beside the installed file. There it may be executed, one
 //! rename installs it, and its processes have the usual name.
 
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::message::Runs;
@@ -24,9 +25,9 @@ impl Program {
     }
 
     fn of_executable(executable: &Path) -> Self {
-        let name = executable.as_os_str().as_bytes();
-        let name = name.strip_suffix(DELETED).unwrap_or(name);
-        let file = Path::new(std::ffi::OsStr::from_bytes(name));
+        let bytes = executable.as_os_str().as_bytes();
+        let bytes = bytes.strip_suffix(DELETED).unwrap_or(bytes);
+        let file = Path::new(std::ffi::OsStr::from_bytes(bytes));
 
         let installed = match (file.parent(), file.file_name()) {
             (Some(dir), Some(name)) if dir.ends_with(STAGING_DIR) => dir.with_file_name(name),
@@ -44,12 +45,11 @@ impl Program {
         self.staging_dir().join(name)
     }
 
-    /// Whether the staging directory is this user's. In a shared directory, anybody can create one.
+    /// Whether the staging directory is this user's. In a shared parent, anybody can create it.
     pub fn owns_staging_dir(&self) -> bool {
-        use std::os::unix::fs::MetadataExt as _;
-
-        let about = self.staging_dir().symlink_metadata();
-        about.is_ok_and(|it| it.is_dir() && it.uid() == rustix::process::geteuid().as_raw())
+        let user = rustix::process::geteuid().as_raw();
+        let metadata = self.staging_dir().symlink_metadata();
+        metadata.is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == user)
     }
 
     /// Returns which file the process runs, or `None` if it has exited.
@@ -62,15 +62,16 @@ impl Program {
     }
 }
 
-/// The file for the children of a process that was started from `first`. A staged program moves
-/// when it is installed.
-pub fn for_children(first: &Path) -> PathBuf {
-    let current = std::env::current_exe().ok().filter(|file| file.exists());
-    let installed = Program::of_executable(first).installed;
-    match current {
-        Some(current) if installed != first => current,
-        _ => installed,
+/// Returns the file from which a process starts its children. `started_from` is the process's own
+/// executable at its start, which is no longer there if it was staged and has been installed since.
+pub fn for_children(started_from: &Path) -> PathBuf {
+    let installed = Program::of_executable(started_from).installed;
+    if installed == started_from {
+        return installed;
     }
+
+    let current = std::env::current_exe().ok().filter(|file| file.exists());
+    current.unwrap_or(installed)
 }
 
 fn executable(pid: u32) -> io::Result<PathBuf> {

@@ -13,8 +13,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::message::Runs;
-use super::owner::run;
 use super::program::Program;
+use super::subprocess::output_of;
 use crate::process::signals;
 
 pub const START_STAGED: Signal = Signal::USR1;
@@ -59,24 +59,26 @@ pub fn follow_signals(shutdown: &CancellationToken) -> Result<()> {
 }
 
 impl Service {
-    /// The service of this server or agent. `None` if `kontiki dev` has started it.
+    /// Returns the service that this server or agent is part of, or `None` if `kontiki dev` has
+    /// started the process.
     pub fn of_this_process(data_dir: &Path, ends_with_parent: bool) -> Result<Option<Self>> {
-        let parent = std::os::unix::process::parent_id();
-        let is_part_of_up = || {
-            let words = std::fs::read(format!("/proc/{parent}/cmdline")).unwrap_or_default();
-            words.split(|byte| *byte == 0).nth(1) == Some(b"up")
-        };
+        if !ends_with_parent {
+            return Self::of_process(std::process::id(), data_dir).map(Some);
+        }
 
-        let (pid, dir) = match data_dir.parent() {
-            _ if !ends_with_parent => (std::process::id(), data_dir),
-            Some(dir) if is_part_of_up() => (parent, dir),
-            _ => return Ok(None),
-        };
-        Ok(Some(Self {
+        let parent = std::os::unix::process::parent_id();
+        match data_dir.parent() {
+            Some(dir) if runs_up(parent) => Self::of_process(parent, dir).map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    pub fn of_process(pid: u32, dir: &Path) -> Result<Self> {
+        Ok(Self {
             pid,
             program: Program::of_process(pid).context("cannot locate the program")?,
             dir: dir.to_owned(),
-        }))
+        })
     }
 
     /// Returns which file the process runs, or `None` if it has exited.
@@ -91,7 +93,7 @@ impl Service {
         }
     }
 
-    /// The systemd unit whose main process this is.
+    /// Returns the systemd unit whose main process the service is.
     pub fn unit(&self) -> Option<String> {
         if !Path::new("/run/systemd/system").is_dir() {
             return None;
@@ -102,7 +104,13 @@ impl Service {
             .rsplit(['/', '\n'])
             .find(|name| name.ends_with(".service"))?;
         let query = ["show", "--property=MainPID", "--value", unit];
-        let main_pid = run(Command::new("systemctl").args(query)).ok()?;
+        let main_pid = output_of(Command::new("systemctl").args(query)).ok()?;
         (main_pid == self.pid.to_string()).then(|| unit.to_owned())
     }
+}
+
+/// Whether the process is `kontiki up`.
+fn runs_up(pid: u32) -> bool {
+    let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    words.split(|byte| *byte == 0).nth(1) == Some(b"up")
 }

@@ -1,4 +1,4 @@
-//! Puts a package's program beside the installed one, and checks that this machine can run it.
+//! Puts a package's program beside the installed file, and checks that this machine can run it.
 
 use std::env::consts::ARCH;
 use std::fs::{self, File};
@@ -17,6 +17,7 @@ use super::owner::Owner;
 use super::package::{Digest, extract_program};
 use super::program::Program;
 
+/// Stages the program of the uploaded package, and returns its release.
 pub fn run(files: &Files, order: &Order) -> Result<Release> {
     let program = &order.service.program;
     let package = files.path(Entry::Package);
@@ -37,6 +38,7 @@ pub fn run(files: &Files, order: &Order) -> Result<Release> {
     Ok(release)
 }
 
+/// Removes the staged program and the package, if they exist.
 pub fn discard(files: &Files, program: &Program) -> Result<()> {
     let dir = program.staging_dir();
     if program.owns_staging_dir() {
@@ -107,7 +109,7 @@ fn check(release: &Release, data_format: u16) -> Result<()> {
         newest_format,
     } = release;
 
-    // An emulator would run it, slowly and without seccomp.
+    // An emulator would run a foreign program, but slowly and without seccomp.
     ensure!(
         architecture == ARCH,
         "the new program is for {architecture}, not for {ARCH}"
@@ -124,22 +126,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_must_fit_the_architecture_and_read_the_data() {
-        let own = Release::own();
-        assert!(check(&own, own.newest_format).is_ok());
+    fn a_release_must_read_the_format_of_the_data() {
+        let release = Release::own();
 
-        let older = check(&own, own.newest_format + 1).unwrap_err();
-        assert!(older.to_string().contains("reads formats up to"));
+        check(&release, release.newest_format).unwrap();
+        let refusal = check(&release, release.newest_format + 1).unwrap_err();
 
-        let architecture = "s390x".to_owned();
-        let foreign = check(
-            &Release {
-                architecture,
-                ..own
-            },
-            2,
-        )
-        .unwrap_err();
-        assert!(foreign.to_string().contains("is for s390x"));
+        assert!(refusal.to_string().contains("reads formats up to"));
+    }
+
+    #[test]
+    fn a_release_for_another_architecture_is_refused() {
+        let release = Release {
+            architecture: "s390x".to_owned(),
+            ..Release::own()
+        };
+
+        let refusal = check(&release, release.newest_format).unwrap_err();
+
+        assert!(refusal.to_string().contains("is for s390x"));
     }
 }

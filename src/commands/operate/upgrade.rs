@@ -2,7 +2,8 @@
 //!
 //! [`source`] gets and verifies the package. [`cluster`] asks the servers and agents, [`plan`] and
 //! [`health`] judge their answers, and [`rollout`] upgrades one machine. The command keeps no
-//! state: run again, it learns from the machines what is left. [`crate::upgrade`] is their side.
+//! state: run again, it learns from the machines what is left. [`crate::upgrade`] is the machines'
+//! side.
 
 mod cluster;
 mod health;
@@ -85,7 +86,8 @@ impl Arguments {
             discard_all(&rollout, &waiting).await;
             print("This was a dry run: nothing was changed.\n");
         } else {
-            // Their guards do not wait, and the interrupted command has saved a backup.
+            // Running trials come first, because their guards do not wait. The interrupted command
+            // has saved a backup.
             for machine in resumed {
                 rollout.upgrade(machine).await?;
             }
@@ -107,38 +109,45 @@ impl Arguments {
         }
         stage_all(rollout, &waiting).await?;
 
-        let all = async {
-            self.save_backup().await?;
-            while !waiting.is_empty() {
-                // Each restart may have moved the leadership.
-                let leader = rollout.cluster.await_health().await?.quorum.leader;
-                let machine = plan::take_next(&mut waiting, leader.as_deref());
-                rollout.upgrade(machine).await?;
-            }
-            Ok(())
-        };
-        let outcome = all.await;
-
+        let outcome = self.upgrade_staged(rollout, &mut waiting).await;
         discard_all(rollout, &waiting).await;
         outcome
     }
 
+    /// After a failure, `waiting` has the machines whose turn has not come.
+    async fn upgrade_staged(
+        &self,
+        rollout: &Rollout<'_>,
+        waiting: &mut Vec<&Machine>,
+    ) -> Result<()> {
+        self.save_backup().await?;
+
+        while !waiting.is_empty() {
+            // Each restart may have moved the leadership.
+            let leader = rollout.cluster.await_health().await?.quorum.leader;
+            let machine = plan::take_next(waiting, leader.as_deref());
+            rollout.upgrade(machine).await?;
+        }
+        Ok(())
+    }
+
     async fn save_backup(&self) -> Result<()> {
-        let mut save = tokio::process::Command::new("/proc/self/exe");
-        save.args(["backup", "save", "--data-dir"]);
-        let status = save.arg(&self.access.server.data_dir).status().await;
+        let status = tokio::process::Command::new("/proc/self/exe")
+            .args(["backup", "save", "--data-dir"])
+            .arg(&self.access.server.data_dir)
+            .status()
+            .await
+            .context("cannot run `kontiki backup save`")?;
 
         ensure!(
-            status
-                .context("cannot run `kontiki backup save`")?
-                .success(),
+            status.success(),
             "no machine was restarted, because the backup has failed"
         );
         Ok(())
     }
 }
 
-/// Succeeds only if every machine can run the program.
+/// Stages the program on every machine, or on none if a machine cannot run it.
 async fn stage_all(rollout: &Rollout<'_>, machines: &[&Machine]) -> Result<()> {
     let stage = async |machine: &&Machine| {
         let refusal = rollout.stage(machine).await.err()?;

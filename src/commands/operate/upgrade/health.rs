@@ -6,7 +6,7 @@
 use crate::commands::inspect::status::report::{Report, Severity};
 use crate::upgrade::limits::MEMBER_LAG_MAX;
 
-/// The first reason why it cannot.
+/// Returns the first reason why the cluster cannot spare a machine, as a sentence for the operator.
 pub fn obstacle(report: &Report) -> Option<String> {
     let mut problems = report.problems.iter();
     if let Some(problem) = problems.find(|it| it.severity == Severity::Critical) {

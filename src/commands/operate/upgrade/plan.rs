@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use kontiki_admin::text::titled_table;
 use kontiki_rules::text::escaped;
 
-use crate::upgrade::message::{Installation, Runs, ServiceId, Standing};
+use crate::upgrade::message::{Description, Installation, Runs};
 use crate::upgrade::owner::Owner;
 use crate::upgrade::package::Digest;
 
@@ -31,8 +31,14 @@ pub enum Role {
     Agent,
 }
 
+/// A part, and its reply to the question what it runs.
+pub struct Surveyed {
+    pub part: Part,
+    pub reply: Reply,
+}
+
 pub enum Reply {
-    Standing(Box<Standing>),
+    Described(Box<Description>),
     /// The service's release has no `kontiki upgrade`.
     Older,
     /// The node runs another kubelet than Kontiki's.
@@ -43,6 +49,7 @@ pub struct Plan {
     machines: Vec<Machine>,
 }
 
+/// The services that share an [`Installation`], and are upgraded together.
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub name: String,
@@ -54,50 +61,63 @@ pub struct Machine {
 /// A process to restart.
 #[derive(Clone, Debug)]
 pub struct Service {
-    /// The first one takes the requests.
+    /// The service has at least one part, and the first part takes the requests.
     pub parts: Vec<Part>,
-    pub standing: Standing,
+    pub description: Description,
 }
 
+/// What the command does with a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Course {
     Upgrade,
     /// An interrupted command has left the new program on trial.
     Resume,
     Done,
-    /// The machine must be upgraded by hand, for this reason.
-    ByHand(String),
+    /// The machine must be upgraded by hand.
+    ByHand(Exemption),
+}
+
+/// Why the command leaves a machine out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Exemption {
+    OlderRelease,
+    OtherKubelet,
+    OtherPackageManager(String),
+    /// A service has given this reason, which may be of a later release.
+    Stated(String),
+}
+
+/// A machine's turn. The variants are in the order of the upgrade.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Turn {
+    Follower,
+    Node,
+    Leader,
 }
 
 impl Plan {
-    pub fn new(replies: Vec<(Part, Reply)>, program: &Digest) -> Result<Self> {
-        let mut installations: Vec<(Installation, Vec<Service>)> = Vec::new();
+    /// Plans the upgrade to the program with this checksum.
+    ///
+    /// # Errors
+    /// If a machine has another program on trial.
+    pub fn new(survey: Vec<Surveyed>, program: &Digest) -> Result<Self> {
+        let mut services: Vec<Service> = Vec::new();
         let mut left_out: Vec<Machine> = Vec::new();
-        for (part, reply) in replies {
-            let why = match reply {
-                Reply::Standing(standing) => {
-                    add(&mut installations, part, *standing);
-                    continue;
-                }
-                Reply::Older => "it runs release 0.4.0 or earlier",
-                Reply::Foreign => "it runs another kubelet",
-            };
-            if left_out.iter().all(|machine| machine.name != part.name) {
-                let course = Course::ByHand(why.to_owned());
-                left_out.push(Machine {
-                    name: part.name,
-                    course,
-                    services: Vec::new(),
-                });
+        for Surveyed { part, reply } in survey {
+            match reply {
+                Reply::Described(description) => add_part(&mut services, part, *description),
+                Reply::Older => leave_out(&mut left_out, part, Exemption::OlderRelease),
+                Reply::Foreign => leave_out(&mut left_out, part, Exemption::OtherKubelet),
             }
         }
 
-        let machines = installations
-            .into_iter()
-            .map(|(_, services)| Machine::new(services, program));
-        let machines = machines
-            .chain(left_out.into_iter().map(Ok))
-            .collect::<Result<_>>()?;
+        let mut machines = Vec::new();
+        while let Some(first) = services.first() {
+            let installation = first.installation().clone();
+            let sharing = services.extract_if(.., |it| *it.installation() == installation);
+            machines.push(Machine::new(sharing.collect(), program)?);
+        }
+        machines.extend(left_out);
         Ok(Self { machines })
     }
 
@@ -108,24 +128,22 @@ impl Plan {
             .collect()
     }
 
-    /// The last line of an upgrade that has succeeded.
+    /// Returns the last line of an upgrade that has succeeded.
     pub fn conclusion(&self) -> String {
         let all = self.machines.len();
         let upgraded = all - self.left_out().count();
         format!("{upgraded} of {all} machines run the new program.\n")
     }
 
-    /// Empty if all machines take part.
+    /// Returns the instructions for the machines that are left out, or nothing if all take part.
     pub fn manual_steps(&self) -> String {
         let names: Vec<_> = self.left_out().map(|it| escaped(&it.name)).collect();
         if names.is_empty() {
-            String::new()
-        } else {
-            format!(
-                "\nUpgrade these by hand: {}. {MANUAL_STEPS}",
-                names.join(", ")
-            )
+            return String::new();
         }
+
+        let names = names.join(", ");
+        format!("\nUpgrade these by hand: {names}. {MANUAL_STEPS}")
     }
 
     fn left_out(&self) -> impl Iterator<Item = &Machine> {
@@ -135,31 +153,41 @@ impl Plan {
     }
 }
 
-fn add(installations: &mut Vec<(Installation, Vec<Service>)>, part: Part, standing: Standing) {
-    let at = installations
-        .iter()
-        .position(|(known, _)| *known == standing.installation);
-    let at = at.unwrap_or_else(|| {
-        installations.push((standing.installation.clone(), Vec::new()));
-        installations.len() - 1
+/// Adds a part to its service. The server and the agent of `kontiki up` describe the same service.
+fn add_part(services: &mut Vec<Service>, part: Part, description: Description) {
+    let known = services.iter_mut().find(|service| {
+        *service.installation() == description.installation
+            && service.description.service == description.service
     });
 
-    let services = &mut installations[at].1;
-    match services.iter_mut().find(|it| *it.id() == standing.service) {
+    match known {
         Some(service) => service.parts.push(part),
         None => services.push(Service {
             parts: vec![part],
-            standing,
+            description,
         }),
+    }
+}
+
+/// Lists a machine that cannot describe itself. Only their name shows that two parts share it.
+fn leave_out(machines: &mut Vec<Machine>, part: Part, exemption: Exemption) {
+    if machines.iter().all(|machine| machine.name != part.name) {
+        machines.push(Machine {
+            name: part.name,
+            course: Course::ByHand(exemption),
+            services: Vec::new(),
+        });
     }
 }
 
 impl Machine {
     fn new(mut services: Vec<Service>, program: &Digest) -> Result<Self> {
-        let name = services[0].contact().name.clone();
+        let first = services.first().expect("an installation has a service");
+        let name = first.contact().name.clone();
+
         let mut trials = services
             .iter()
-            .filter_map(|it| it.standing.on_trial.as_ref());
+            .filter_map(|it| it.description.on_trial.as_ref());
         ensure!(
             trials.all(|tried| tried == program),
             "{name} is in the middle of an upgrade to another program: wait until that has ended"
@@ -170,7 +198,7 @@ impl Machine {
         services.retain(|service| !service.is_done(program));
         let course = match exemption {
             _ if services.is_empty() => Course::Done,
-            Some(why) => Course::ByHand(why),
+            Some(exemption) => Course::ByHand(exemption),
             None if services.iter().any(Service::is_on_trial) => Course::Resume,
             None => Course::Upgrade,
         };
@@ -181,17 +209,24 @@ impl Machine {
         })
     }
 
-    fn server(&self) -> Option<&str> {
+    fn turn(&self, leader: Option<&str>) -> Turn {
         let mut parts = self.services.iter().flat_map(|service| &service.parts);
-        Some(&parts.find(|part| part.role == Role::Server)?.name)
+        match parts.find(|part| part.role == Role::Server) {
+            Some(server) if Some(server.name.as_str()) == leader => Turn::Leader,
+            Some(_) => Turn::Follower,
+            None => Turn::Node,
+        }
     }
 
     fn row(&self) -> [String; 3] {
-        let standing = self.services.first().map(|service| &service.standing);
+        let version = self
+            .services
+            .first()
+            .map_or("-", |it| &it.description.version);
         let failure = self
             .services
             .iter()
-            .find_map(|it| it.standing.progress.failure.as_ref());
+            .find_map(|it| it.description.progress.failure.as_ref());
 
         let plan = match (&self.course, failure) {
             (Course::Upgrade, None) => "upgrade".to_owned(),
@@ -200,52 +235,48 @@ impl Machine {
             (Course::Done, _) => "nothing: it runs this program".to_owned(),
             (Course::ByHand(why), _) => format!("leave out: {why}"),
         };
-        let version = standing.map_or("-", |it| &it.version);
         [self.name.clone(), version.to_owned(), plan]
     }
 }
 
 impl Service {
+    /// Returns the part that takes the service's requests.
     pub fn contact(&self) -> &Part {
-        &self.parts[0]
+        self.parts.first().expect("a service has a part")
     }
 
     pub fn is_on_trial(&self) -> bool {
-        self.standing.on_trial.is_some()
+        self.description.on_trial.is_some()
     }
 
-    fn id(&self) -> &ServiceId {
-        &self.standing.service
+    fn installation(&self) -> &Installation {
+        &self.description.installation
     }
 
-    fn exemption(&self) -> Option<String> {
-        match (&self.standing.exemption, &self.standing.owner) {
-            (Some(why), _) => Some(why.clone()),
-            (None, Some(Owner::Other { manager })) => Some(format!("{manager} owns its program")),
-            (None, Some(Owner::Dpkg { .. } | Owner::Installer { .. }) | None) => None,
+    fn exemption(&self) -> Option<Exemption> {
+        if let Some(reason) = &self.description.exemption {
+            return Some(Exemption::Stated(reason.clone()));
+        }
+        match self.description.owner.as_ref()? {
+            Owner::Other { manager } => Some(Exemption::OtherPackageManager(manager.clone())),
+            Owner::Dpkg { .. } | Owner::Installer { .. } => None,
         }
     }
 
     fn is_done(&self, program: &Digest) -> bool {
-        let Standing {
-            installed,
-            progress,
-            ..
-        } = &self.standing;
-        installed == program
+        let progress = &self.description.progress;
+        self.description.installed == *program
             && progress.runs == Runs::Installed
             && !progress.is_guarded
             && !progress.is_installing
     }
 }
 
-/// The other servers come first, then the nodes, and the leader last. There must be a machine.
+/// Removes the machine whose [`Turn`] comes first from `waiting`, and returns it.
 pub fn take_next<'a>(waiting: &mut Vec<&'a Machine>, leader: Option<&str>) -> &'a Machine {
-    waiting.sort_by_key(|machine| match machine.server() {
-        Some(server) if Some(server) == leader => 2,
-        Some(_) => 0,
-        None => 1,
-    });
+    assert!(!waiting.is_empty(), "a machine is waiting");
+
+    waiting.sort_by_key(|machine| machine.turn(leader));
     waiting.remove(0)
 }
 
@@ -253,6 +284,17 @@ impl fmt::Display for Plan {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rows = self.machines.iter().map(Machine::row);
         formatter.write_str(&titled_table(["MACHINE", "FROM", "PLAN"], rows))
+    }
+}
+
+impl fmt::Display for Exemption {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OlderRelease => formatter.write_str("it runs release 0.4.0 or earlier"),
+            Self::OtherKubelet => formatter.write_str("it runs another kubelet"),
+            Self::OtherPackageManager(manager) => write!(formatter, "{manager} owns its program"),
+            Self::Stated(reason) => formatter.write_str(reason),
+        }
     }
 }
 

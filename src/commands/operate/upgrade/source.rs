@@ -1,4 +1,6 @@
 //! Gets the package from a file or a URL, and verifies its checksum.
+//!
+//! It blocks on the disk, which delays nothing: the command has not reached the cluster yet.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -19,49 +21,61 @@ use crate::upgrade::package::{Digest, extract_program};
 pub struct Package {
     pub file: PathBuf,
     pub digest: Digest,
-    /// The checksum of the program in it.
+    /// The checksum of the program in the package.
     pub program: Digest,
+    /// A downloaded file is deleted together with this handle.
     _download: Option<NamedTempFile>,
 }
 
 impl Package {
+    /// `source` is a path or a URL. A file without a `checksum` needs `FILE.sha256` beside it.
     pub async fn get(source: &str, checksum: Option<&Digest>) -> Result<Self> {
-        let (file, expected, download) =
-            if source.starts_with("http://") || source.starts_with("https://") {
-                // Whoever can change the download can change a checksum beside it too.
-                let expected = checksum.context("a URL needs --sha256")?;
-                let url: Uri = source.parse().context("invalid URL")?;
-                let shown = url::redacted(&url);
+        if source.starts_with("http://") || source.starts_with("https://") {
+            // Whoever can change the download can change a checksum beside it too.
+            let expected = checksum.context("a URL needs --sha256")?;
+            return Self::from_url(source.parse().context("invalid URL")?, expected).await;
+        }
 
-                println!("Downloading {shown}");
-                let download = download(url)
-                    .await
-                    .with_context(|| format!("cannot download {shown}"))?;
-                (download.path().to_owned(), expected.clone(), Some(download))
-            } else {
-                let file = PathBuf::from(source);
-                ensure!(file.is_file(), "{source} is not a file");
-                let expected = checksum
-                    .cloned()
-                    .map_or_else(|| checksum_beside(&file), Ok)?;
-                (file, expected, None)
-            };
+        let file = PathBuf::from(source);
+        ensure!(file.is_file(), "{source} is not a file");
+        let expected = match checksum {
+            Some(checksum) => checksum.clone(),
+            None => checksum_beside(&file)?,
+        };
+        Self::from_file(file, &expected)
+    }
 
+    async fn from_url(url: Uri, expected: &Digest) -> Result<Self> {
+        let shown = url::redacted(&url);
+        println!("Downloading {shown}");
+        let download = download(url)
+            .await
+            .with_context(|| format!("cannot download {shown}"))?;
+
+        let package = Self::from_file(download.path().to_owned(), expected)?;
+        Ok(Self {
+            _download: Some(download),
+            ..package
+        })
+    }
+
+    fn from_file(file: PathBuf, expected: &Digest) -> Result<Self> {
         let digest = Digest::of_file(&file)?;
         ensure!(
-            digest == expected,
+            digest == *expected,
             "the package is damaged or incomplete: its checksum is {digest}, not {expected}"
         );
+
         Ok(Self {
             program: extract_program(&file, &mut std::io::sink())?,
             file,
             digest,
-            _download: download,
+            _download: None,
         })
     }
 }
 
-/// Reads the output of `sha256sum`.
+/// Reads `PACKAGE.sha256`, which holds the output of `sha256sum`.
 fn checksum_beside(package: &Path) -> Result<Digest> {
     let file = package.with_added_extension("sha256");
     let text = local::read_text(&file).map_err(anyhow::Error::msg);

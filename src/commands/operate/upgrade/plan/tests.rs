@@ -2,7 +2,7 @@ use expect_test::expect;
 
 use super::Role::{Agent, Server};
 use super::*;
-use crate::upgrade::message::Progress;
+use crate::upgrade::message::{Progress, ServiceId};
 
 fn digest(digit: &str) -> Digest {
     Digest::parse(&digit.repeat(64)).unwrap()
@@ -12,16 +12,17 @@ fn new() -> Digest {
     digest("1")
 }
 
-fn part(role: Role, name: &str) -> Part {
-    Part {
+fn surveyed(role: Role, name: &str, reply: Reply) -> Surveyed {
+    let part = Part {
         role,
         name: name.to_owned(),
-    }
+    };
+    Surveyed { part, reply }
 }
 
 /// A part of the service in `dir`, which runs the old program unless `change` says otherwise.
-fn reply(role: Role, name: &str, dir: &str, change: impl Fn(&mut Standing)) -> (Part, Reply) {
-    let mut standing = Standing {
+fn reply(role: Role, name: &str, dir: &str, change: impl Fn(&mut Description)) -> Surveyed {
+    let mut description = Description {
         installation: Installation {
             host_name: name.to_owned(),
             boot_id: String::new(),
@@ -40,8 +41,8 @@ fn reply(role: Role, name: &str, dir: &str, change: impl Fn(&mut Standing)) -> (
             failure: None,
         },
     };
-    change(&mut standing);
-    (part(role, name), Reply::Standing(Box::new(standing)))
+    change(&mut description);
+    surveyed(role, name, Reply::Described(Box::new(description)))
 }
 
 #[test]
@@ -49,13 +50,13 @@ fn each_machine_gets_the_course_that_its_state_asks_for() {
     let replies = vec![
         reply(Server, "old", "up", |_| {}),
         reply(Server, "shared", "server", |_| {}),
-        (part(Server, "ancient"), Reply::Older),
+        surveyed(Server, "ancient", Reply::Older),
         reply(Agent, "old", "up", |_| {}),
         reply(Agent, "shared", "agent", |it| {
             it.exemption = Some("it opts out".to_owned())
         }),
-        (part(Agent, "ancient"), Reply::Older),
-        (part(Agent, "kubelet"), Reply::Foreign),
+        surveyed(Agent, "ancient", Reply::Older),
+        surveyed(Agent, "kubelet", Reply::Foreign),
         reply(Agent, "done", "agent", |it| it.installed = new()),
         reply(Agent, "not-restarted", "agent", |it| {
             it.installed = new();
@@ -74,6 +75,8 @@ fn each_machine_gets_the_course_that_its_state_asks_for() {
     ];
 
     let plan = Plan::new(replies, &new()).unwrap();
+
+    let output = format!("{plan}{}{}", plan.conclusion(), plan.manual_steps());
     expect![[r#"
         MACHINE          FROM   PLAN
         old              0.5.0  upgrade
@@ -91,11 +94,7 @@ fn each_machine_gets_the_course_that_its_state_asks_for() {
           1. Install the package: `dpkg --install FILE.deb`, or `install.sh FILE.tar.gz`, or replace the program.
           2. Restart Kontiki, unless dpkg has: `systemctl try-restart kontiki kontiki-server kontiki-node-agent`.
           3. Go on once `kontiki status` reports no problem but version skew.
-    "#]].assert_eq(&format!(
-        "{plan}{}{}",
-        plan.conclusion(),
-        plan.manual_steps()
-    ));
+    "#]].assert_eq(&output);
 }
 
 #[test]
@@ -107,7 +106,7 @@ fn the_trial_of_another_program_stops_the_upgrade() {
 }
 
 #[test]
-fn whoever_leads_at_the_time_comes_last() {
+fn the_current_leader_comes_last() {
     let replies = [
         (Server, "a"),
         (Server, "b"),
