@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display, Formatter};
 
-/// Why an object is not copied. The report has them in this order.
+/// Why an object is not copied. The report has the reasons in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reason {
     Admission,
@@ -53,6 +53,8 @@ impl Reason {
         }
     }
 
+    /// Whether the report names each object, because the user may have to act. The objects with a
+    /// later reason are only counted.
     pub(crate) fn is_listed(self) -> bool {
         self <= Self::NoController
     }

@@ -10,8 +10,8 @@ use crate::object::{Kind, Object, Resource};
 
 /// The kinds of one group and version that can be copied.
 pub(crate) fn resources(list: &APIResourceList) -> Vec<Resource> {
-    let version = list.group_version.as_str();
-    let (group, version) = version.rsplit_once('/').unwrap_or(("", version));
+    let api_version = list.group_version.as_str();
+    let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
 
     let stored = list.resources.iter().filter(|it| {
         let allows = |verb| it.verbs.iter().any(|allowed| allowed == verb);
@@ -34,7 +34,8 @@ pub(crate) fn resources(list: &APIResourceList) -> Vec<Resource> {
         .collect()
 }
 
-/// One version of each kind of the source. Both lists have a group's preferred version first.
+/// Chooses one version of each kind of the source. It matters most that the target serves the
+/// version, and next that the source stores it. Both lists have a group's preferred version first.
 pub(crate) fn choose(
     source: &[Resource],
     target: &[Resource],

@@ -10,7 +10,8 @@ pub(crate) use self::reading::read;
 pub(crate) use self::writing::write;
 use crate::limits::REQUEST_TIMEOUT;
 
-/// The error of a refusal is the server's `Status`; see [`refusal`].
+/// Sends a request and parses its answer. If the server refuses, [`refusal`] finds its `Status` in
+/// the error.
 async fn send<T: DeserializeOwned>(
     client: &kube::Client,
     request: http::Request<Vec<u8>>,
@@ -31,7 +32,7 @@ fn refusal(error: &anyhow::Error) -> Option<&kube::core::Status> {
     error.downcast_ref().map(|Refusal(status)| status)
 }
 
-/// Shows only the message, where kube's error would add the whole `Status`.
+/// A server's refusal. It shows only the message, where kube's error would add the whole `Status`.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.message.trim())]
 struct Refusal(kube::core::Status);

@@ -1,6 +1,6 @@
 //! Recognises what k3s itself puts into a cluster.
 //!
-//! The names are those of its source: `manifests/`, `pkg/deploy` and `pkg/cloudprovider`. A user's
+//! The names are from k3s' source: `manifests/`, `pkg/deploy` and `pkg/cloudprovider`. A user's
 //! own file in k3s' folder of manifests gets the same annotations, under another name, and is
 //! copied.
 
@@ -58,8 +58,8 @@ pub(crate) fn is_packaged(object: &Object) -> bool {
         .filter(|_| object.annotation(APPLIER_KIND) == Some("k3s.cattle.io/v1, Kind=Addon"));
     let chart = object
         .release()
-        .filter(|(namespace, _)| *namespace == "kube-system");
+        .filter(|release| release.namespace == "kube-system");
 
     manifest.is_some_and(|name| PACKAGED_MANIFESTS.contains(&name))
-        || chart.is_some_and(|(_, name)| PACKAGED_CHARTS.contains(&name))
+        || chart.is_some_and(|release| PACKAGED_CHARTS.contains(&release.name))
 }

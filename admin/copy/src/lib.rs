@@ -65,9 +65,9 @@ pub async fn plan(
 ) -> anyhow::Result<Plan> {
     let chosen = options.namespaces.iter().cloned().collect();
     let reading = Box::pin(driver::read(source, target.clone(), chosen));
-    let (source, present) = reading.await?;
+    let clusters = reading.await?;
 
-    let decisions = plan::decide(&source, &present);
+    let decisions = plan::decide(&clusters.source, &clusters.target);
     Ok(Plan { target, decisions })
 }
 

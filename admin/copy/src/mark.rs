@@ -10,8 +10,9 @@ use sha2::{Digest, Sha256};
 use crate::object::{Kind, Object};
 use crate::origin;
 
-/// The uid of the source's namespace `kube-system`.
+/// This annotation holds the uid of the source's namespace `kube-system`.
 const COPIED_FROM: &str = "kontiki/copied-from";
+/// This annotation holds the [`version`] that the original had when it was copied.
 const COPIED_VERSION: &str = "kontiki/copied-version";
 
 pub(crate) fn set(copy: &mut Object, original: &Object, cluster: &str) {
@@ -26,16 +27,17 @@ pub(crate) fn is_replaceable(present: &Object, cluster: &str) -> bool {
     (is_copy || origin::is_blank_account(present)) && present.metadata.deletion_timestamp.is_none()
 }
 
+/// Whether the target's object is a copy of the original as it is now.
 pub(crate) fn is_current(present: &Object, original: &Object) -> bool {
     present.annotation(COPIED_VERSION) == Some(&version(original))
 }
 
-/// Whether the two differ only in what each cluster assigns.
+/// Whether the two objects differ only in what each cluster assigns.
 pub(crate) fn is_same(present: &Object, original: &Object) -> bool {
     digest(present) == digest(original)
 }
 
-/// Changes with the object, but unlike its resource version not with its status.
+/// Returns a text that changes with the object. Unlike the resource version, it ignores the status.
 fn version(object: &Object) -> String {
     match object.kind() {
         // Whoever may read only the metadata could test guesses against a digest.

@@ -79,6 +79,7 @@ impl<'a> Needs<'a> {
             && self.selectors.is_empty()
     }
 
+    /// Whether the cluster-wide object `other` is needed.
     pub(crate) fn includes(&self, other: &Object) -> bool {
         if self.named.contains(&(&other.resource.kind, other.name())) {
             return true;

@@ -1,7 +1,7 @@
 //! An object of any kind, as one of the two clusters has listed it.
 //!
-//! Only the metadata is typed. The other fields stay JSON, so that those which this release does
-//! not know reach the target, which refuses them by name.
+//! Only the metadata is typed. The other fields stay JSON, so that a field which this release does
+//! not know reaches the target, which refuses it by name.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -48,7 +48,7 @@ pub(crate) enum Kind {
     StorageClass,
     ValidatingWebhooks,
     Volume,
-    /// Describes the machines or the moment of one cluster, and is never read.
+    /// The kind describes the machines or the present moment of one cluster, and is never read.
     Transient,
     Other,
 }
@@ -106,8 +106,8 @@ impl Kind {
     }
 
     pub(crate) fn of_owner(owner: &OwnerReference) -> Self {
-        let group = owner.api_version.rsplit_once('/').unzip().0;
-        Self::of(group.unwrap_or_default(), &owner.kind)
+        let (group, _version) = owner.api_version.rsplit_once('/').unwrap_or_default();
+        Self::of(group, &owner.kind)
     }
 }
 
@@ -121,11 +121,15 @@ pub(crate) struct Resource {
     pub is_namespaced: bool,
     /// Whether `status` is a subresource, which a creation ignores.
     pub has_status: bool,
-    /// Whether a CustomResourceDefinition defines it.
+    /// Whether a CustomResourceDefinition defines the kind.
     pub is_custom: bool,
 }
 
 impl Resource {
+    pub(crate) fn kind(&self) -> Kind {
+        Kind::of(&self.group, &self.kind)
+    }
+
     pub(crate) fn api_version(&self) -> String {
         if self.group.is_empty() {
             return self.version.clone();
@@ -133,7 +137,7 @@ impl Resource {
         format!("{}/{}", self.group, self.version)
     }
 
-    /// The URL path of its objects: those of one namespace, or all.
+    /// Returns the URL path of the objects in one namespace, or else in all.
     pub(crate) fn path(&self, namespace: Option<&str>) -> String {
         let root = if self.group.is_empty() { "api" } else { "apis" };
         let scope = namespace.map(|name| format!("/namespaces/{name}"));
@@ -141,7 +145,7 @@ impl Resource {
         format!("/{root}/{}{scope}/{}", self.api_version(), self.plural)
     }
 
-    /// Such as `deployments.apps`, which is also the name of a definition.
+    /// Returns a name such as `deployments.apps`, which is also the name of a definition.
     pub(crate) fn name(&self) -> String {
         if self.group.is_empty() {
             return self.plural.clone();
@@ -180,15 +184,32 @@ impl fmt::Display for Key {
     }
 }
 
+/// Names a Service, a claim or a Helm release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NamespacedName<'a> {
+    pub namespace: &'a str,
+    pub name: &'a str,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Object {
     pub resource: Arc<Resource>,
     pub metadata: ObjectMeta,
-    /// All but `apiVersion`, `kind` and `metadata`.
+    /// All fields but `apiVersion`, `kind` and `metadata`.
     pub fields: Value,
 }
 
 pub(crate) type Objects = BTreeMap<Key, Object>;
+
+impl<'a> NamespacedName<'a> {
+    /// Reads a reference that has the fields `namespace` and `name`.
+    pub(crate) fn of(reference: &'a Value) -> Option<Self> {
+        Some(Self {
+            namespace: reference["namespace"].as_str()?,
+            name: reference["name"].as_str()?,
+        })
+    }
+}
 
 impl Object {
     pub(crate) fn parse(resource: Arc<Resource>, json: Value) -> serde_json::Result<Self> {
@@ -213,7 +234,7 @@ impl Object {
     }
 
     pub(crate) fn kind(&self) -> Kind {
-        Kind::of(&self.resource.group, &self.resource.kind)
+        self.resource.kind()
     }
 
     pub(crate) fn key(&self) -> Key {
@@ -259,18 +280,18 @@ impl Object {
         owners.find(|owner| owner.controller == Some(true))
     }
 
-    /// The string at a JSON pointer.
+    /// Returns the string at a JSON pointer.
     pub(crate) fn text(&self, pointer: &str) -> Option<&str> {
         self.fields.pointer(pointer)?.as_str()
     }
 
-    /// The items of the list at a JSON pointer.
+    /// Returns the items of the list at a JSON pointer.
     pub(crate) fn items(&self, pointer: &str) -> &[Value] {
         let list = self.fields.pointer(pointer).and_then(Value::as_array);
         list.map_or(&[], Vec::as_slice)
     }
 
-    /// A typed view of `spec`, to read from.
+    /// Returns a typed copy of `spec`, or the default if `spec` does not fit the type.
     pub(crate) fn spec<S: DeserializeOwned + Default>(&self) -> S {
         S::deserialize(&self.fields["spec"]).unwrap_or_default()
     }
@@ -286,27 +307,46 @@ impl Object {
         conditions.any(|it| it["type"] == condition && it["status"] == "True")
     }
 
-    /// Whether it is an earlier or the current revision of a built-in workload.
+    /// Whether the object is an earlier or the current revision of a built-in workload.
     pub(crate) fn is_revision(&self) -> bool {
-        matches!(
-            (self.kind(), self.controller().map(Kind::of_owner)),
-            (Kind::ReplicaSet, Some(Kind::Deployment))
-                | (
-                    Kind::ControllerRevision,
-                    Some(Kind::DaemonSet | Kind::StatefulSet)
-                )
-        )
-    }
-
-    /// The namespace and the name of the Helm release that it is part of, or records.
-    pub(crate) fn release(&self) -> Option<(&str, &str)> {
-        if self.kind() == Kind::Secret && self.label("owner") == Some("helm") {
-            return self.namespace().zip(self.label("name"));
+        match self.controller().map(Kind::of_owner) {
+            Some(Kind::Deployment) => self.kind() == Kind::ReplicaSet,
+            Some(Kind::DaemonSet | Kind::StatefulSet) => self.kind() == Kind::ControllerRevision,
+            _ => false,
         }
-        let namespace = self.annotation("meta.helm.sh/release-namespace");
-        namespace.zip(self.annotation("meta.helm.sh/release-name"))
     }
 
+    /// Returns the Helm release that the object is part of, or records.
+    pub(crate) fn release(&self) -> Option<NamespacedName<'_>> {
+        if self.kind() == Kind::Secret && self.label("owner") == Some("helm") {
+            return Some(NamespacedName {
+                namespace: self.namespace()?,
+                name: self.label("name")?,
+            });
+        }
+
+        Some(NamespacedName {
+            namespace: self.annotation("meta.helm.sh/release-namespace")?,
+            name: self.annotation("meta.helm.sh/release-name")?,
+        })
+    }
+
+    /// Returns the Services that the API server calls because of the object.
+    pub(crate) fn called_services(&self) -> impl Iterator<Item = NamespacedName<'_>> {
+        let spec = &self.fields["spec"];
+        let references = match self.kind() {
+            Kind::ApiService => vec![&spec["service"]],
+            Kind::Definition => vec![&spec["conversion"]["webhook"]["clientConfig"]["service"]],
+            Kind::MutatingWebhooks | Kind::ValidatingWebhooks => {
+                let webhooks = self.items("/webhooks").iter();
+                webhooks.map(|it| &it["clientConfig"]["service"]).collect()
+            }
+            _ => Vec::new(),
+        };
+        references.into_iter().filter_map(NamespacedName::of)
+    }
+
+    /// Whether the object is the Secret of a ServiceAccount's token.
     pub(crate) fn is_token(&self) -> bool {
         self.kind() == Kind::Secret
             && self.text("/type") == Some("kubernetes.io/service-account-token")

@@ -7,24 +7,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, OwnerReference};
 
-use crate::clusters::{Source, Target};
+use crate::clusters::{Outlook, Source, Target};
 use crate::difference::{Change, Reason};
+use crate::mark;
 use crate::object::{Key, Kind, Object};
 use crate::order::Stage;
-use crate::select::{self, Selection, select};
+use crate::rewrite::{Rewritten, rewrite};
+use crate::select::{Selection, select};
 use crate::services::Allocations;
 use crate::volumes::Volumes;
-use crate::{mark, rewrite};
 
-/// The field manager of a copy, until those of its original are restored.
+/// The field manager of a copy, until the managers of its original are restored.
 pub(crate) const FIELD_MANAGER: &str = "kontiki-import";
 
 #[derive(Default)]
 pub(crate) struct Decisions {
+    /// The identity of the source, as in [`Source::cluster`].
     pub cluster: String,
     /// The steps are in the order of their stages.
     pub steps: Vec<Step>,
-    /// The uid in the target for each uid in the source, of what an earlier run has copied.
+    /// Maps the uid of each object that an earlier run has copied to the uid of its copy.
     pub uids: BTreeMap<String, String>,
     pub up_to_date: usize,
     pub changes: Vec<(Key, Change)>,
@@ -33,6 +35,7 @@ pub(crate) struct Decisions {
     pub aggregated: BTreeSet<String>,
 }
 
+/// The write of one object.
 pub(crate) struct Step {
     pub stage: Stage,
     pub action: Action,
@@ -41,6 +44,7 @@ pub(crate) struct Step {
     pub uid: String,
     /// The owners that are copied too, with their uids in the source.
     pub owners: Vec<OwnerReference>,
+    /// The field managers that the copy gets from its original.
     pub managers: Vec<ManagedFieldsEntry>,
 }
 
@@ -52,14 +56,30 @@ pub(crate) enum Action {
     Complete,
 }
 
+struct Planner<'a> {
+    source: &'a Source,
+    target: &'a Target,
+    outlook: Outlook<'a>,
+    volumes: Volumes<'a>,
+    allocations: Allocations<'a>,
+}
+
+/// The owners of an object, by whether they are copied too.
+#[derive(Default)]
+struct Owners {
+    kept: Vec<OwnerReference>,
+    lost: Vec<OwnerReference>,
+}
+
 pub(crate) fn decide(source: &Source, target: &Target) -> Decisions {
     let volumes = Volumes::of(&source.objects);
-    let allocations = Allocations::of(&target.objects);
     let Selection { copied, left_out } = select(source, target, &volumes);
-    let coming: BTreeSet<&str> = copied.iter().map(|it| it.uid()).collect();
-    let will_have = |key: &Key| {
-        let original = source.objects.get(key);
-        target.objects.contains_key(key) || original.is_some_and(|it| coming.contains(it.uid()))
+    let planner = Planner {
+        source,
+        target,
+        outlook: Outlook::new(source, target, copied.iter().copied()),
+        volumes,
+        allocations: Allocations::of(&target.objects),
     };
 
     let mut decisions = Decisions {
@@ -70,58 +90,91 @@ pub(crate) fn decide(source: &Source, target: &Target) -> Decisions {
         ..Decisions::default()
     };
     for original in copied {
+        planner.decide(original, &mut decisions);
+    }
+
+    decisions.steps.sort_by_key(|step| step.stage);
+    decisions
+}
+
+impl Planner<'_> {
+    /// Adds the step for a selected object, or counts the object as needing no write.
+    fn decide(&self, original: &Object, decisions: &mut Decisions) {
         let key = original.key();
-        let present = target.objects.get(&key);
+        let present = self.target.objects.get(&key);
         if let Some(present) = present {
             let uids = &mut decisions.uids;
             uids.insert(original.uid().to_owned(), present.uid().to_owned());
         }
-        // Reported by every run, until the volume is there.
+
+        // Every run reports a waiting claim, until its volume is there.
         if original.kind() == Kind::Claim && present.is_none_or(is_pending) {
-            let waiting = volumes.waiting(original, will_have);
-            decisions.note(&key, waiting);
+            decisions.note(&key, self.volumes.waiting(original, &self.outlook));
         }
 
-        let (owners, lost) = owners(original, &coming);
-        let Some(action) = action(original, present, &owners) else {
-            if present.is_some_and(|it| is_outdated(it, original)) {
+        let owners = self.owners(original);
+        match action(original, present, &owners.kept) {
+            Some(action) => self.add_step(action, original, owners, decisions),
+            None if present.is_some_and(|it| is_outdated(it, original)) => {
                 decisions.left_out.insert(key, Reason::NeverUpdated);
-            } else {
-                decisions.up_to_date += 1;
             }
-            continue;
-        };
+            None => decisions.up_to_date += 1,
+        }
+    }
 
-        let (mut copy, mut changes) = rewrite::rewrite(original, &target.objects);
+    fn add_step(
+        &self,
+        action: Action,
+        original: &Object,
+        owners: Owners,
+        decisions: &mut Decisions,
+    ) {
+        let key = original.key();
+        let Rewritten { mut copy, changes } = rewrite(original, &self.target.objects);
+        decisions.note(&key, changes);
+
         let mut stage = Stage::of(original);
         if stage == Stage::Services {
-            let lost = allocations.fit(&mut copy, present);
-            if !lost.is_empty() {
+            let losses = self
+                .allocations
+                .fit(&mut copy, self.target.objects.get(&key));
+            if !losses.is_empty() {
                 stage = Stage::ReaddressedServices;
             }
-            changes.extend(lost);
+            decisions.note(&key, losses);
         }
-        // Of all that call a Service, only a definition is copied without it.
-        let mut called = select::services(original);
-        if !called.all(|(namespace, name)| will_have(&Key::core("Service", Some(namespace), name)))
-        {
-            changes.push(Change::NoConversion);
-        }
-        mark::set(&mut copy, original, &source.cluster);
 
-        decisions.note(&key, changes.into_iter().chain(lost));
+        // A definition is the only object that is selected without the Service that it calls.
+        if !self.outlook.has_services_of(original) {
+            decisions.note(&key, [Change::NoConversion]);
+        }
+
+        let lost_owners = owners.lost.iter().map(|owner| Change::OwnerLost {
+            owner: format!("{} {}", owner.kind, owner.name),
+        });
+        decisions.note(&key, lost_owners);
+
+        mark::set(&mut copy, original, &self.source.cluster);
         decisions.steps.push(Step {
             stage,
             action,
             copy,
             uid: original.uid().to_owned(),
-            owners,
+            owners: owners.kept,
             managers: managers(original),
         });
     }
 
-    decisions.steps.sort_by_key(|step| step.stage);
-    decisions
+    fn owners(&self, original: &Object) -> Owners {
+        // A workload adopts its revisions by their labels, and may prune them at once.
+        if original.is_revision() {
+            return Owners::default();
+        }
+
+        let owners = original.owners().iter().cloned();
+        let (kept, lost) = owners.partition(|owner| self.outlook.is_copied(&owner.uid));
+        Owners { kept, lost }
+    }
 }
 
 impl Decisions {
@@ -135,21 +188,7 @@ fn is_pending(claim: &Object) -> bool {
     claim.text("/status/phase") != Some("Bound")
 }
 
-/// The references that are kept, and a change for each of the others.
-fn owners(original: &Object, coming: &BTreeSet<&str>) -> (Vec<OwnerReference>, Vec<Change>) {
-    // A workload adopts its revisions by their labels, and may prune them at once.
-    if original.is_revision() {
-        return Default::default();
-    }
-
-    let owners = original.owners().iter().cloned();
-    let (kept, lost): (Vec<_>, Vec<_>) = owners.partition(|it| coming.contains(it.uid.as_str()));
-    let change = |owner: OwnerReference| Change::OwnerLost {
-        owner: format!("{} {}", owner.kind, owner.name),
-    };
-    (kept, lost.into_iter().map(change).collect())
-}
-
+/// Returns `None` if the target's object, `present`, needs no write.
 fn action(
     original: &Object,
     present: Option<&Object>,
@@ -166,8 +205,8 @@ fn action(
     }
 
     let has_owner = |owner: &OwnerReference| {
-        let mut present = present.owners().iter();
-        present.any(|it| it.kind == owner.kind && it.name == owner.name)
+        let mut references = present.owners().iter();
+        references.any(|it| it.kind == owner.kind && it.name == owner.name)
     };
     let mut managers = present.metadata.managed_fields.iter().flatten();
     let is_incomplete = managers.any(|it| it.manager.as_deref() == Some(FIELD_MANAGER))
@@ -175,7 +214,8 @@ fn action(
     is_incomplete.then_some(Action::Complete)
 }
 
-/// The others are immutable, or hold what the target has given them: a binding, or a token.
+/// Whether a later run may update the object's copy. Some kinds are immutable, or hold what the
+/// target has given them: a binding, or a token.
 pub(crate) fn may_update(object: &Object) -> bool {
     let is_fixed = matches!(
         object.kind(),
@@ -184,7 +224,8 @@ pub(crate) fn may_update(object: &Object) -> bool {
     !is_fixed && !object.is_token()
 }
 
-/// A revision changes with each scaling, which is no news.
+/// Whether the original has changed since it was copied. A revision changes with each scaling,
+/// which is not worth a report.
 fn is_outdated(present: &Object, original: &Object) -> bool {
     !original.is_revision() && !mark::is_current(present, original)
 }

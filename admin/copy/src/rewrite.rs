@@ -1,4 +1,4 @@
-//! Makes from an object of the source the one that the target is given.
+//! Turns an object of the source into the copy that the target is given.
 //!
 //! What the source has assigned is removed, so that the target assigns its own. Each difference
 //! that a user would notice is returned as a [`Change`], for the report.
@@ -15,8 +15,13 @@ const DEFAULT_STORAGE_CLASS: &str = "storageclass.kubernetes.io/is-default-class
 /// The labels that tie a Job's pods to its uid.
 const JOB_UID_LABELS: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
 
-/// Makes the copy of an object. It has neither owners nor field managers, which the driver adds.
-pub(crate) fn rewrite(original: &Object, target: &Objects) -> (Object, Vec<Change>) {
+pub(crate) struct Rewritten {
+    /// The copy has neither owners nor field managers, which the driver adds.
+    pub copy: Object,
+    pub changes: Vec<Change>,
+}
+
+pub(crate) fn rewrite(original: &Object, target: &Objects) -> Rewritten {
     let mut copy = bare(original);
     let mut changes = Vec::new();
 
@@ -47,10 +52,10 @@ pub(crate) fn rewrite(original: &Object, target: &Objects) -> (Object, Vec<Chang
         Kind::Volume => changes.push(volumes::rewrite_volume(&mut copy)),
         _ => {}
     }
-    (copy, changes)
+    Rewritten { copy, changes }
 }
 
-/// The update that turns an earlier copy, `present`, into this one.
+/// Returns the update that turns an earlier copy, `present`, into `copy`.
 pub(crate) fn replacing(copy: &Object, present: &Object) -> Object {
     let mut update = copy.clone();
     update.metadata = ObjectMeta {
@@ -61,6 +66,7 @@ pub(crate) fn replacing(copy: &Object, present: &Object) -> Object {
     update
 }
 
+/// Returns the object without its status, and without the metadata that a cluster assigns.
 fn bare(original: &Object) -> Object {
     let mut copy = original.clone();
     let metadata = copy.metadata;
@@ -91,9 +97,9 @@ fn rewrite_job(job: &mut Object, original: &Object) -> Option<Change> {
             }
         }
     }
-    original
-        .text("/status/startTime")
-        .map(|_| Change::StartsOver)
+
+    let has_started = original.text("/status/startTime").is_some();
+    has_started.then_some(Change::StartsOver)
 }
 
 /// Removes what the scheduler, admission and `kubectl debug` have added.
@@ -126,7 +132,8 @@ fn load_balancer_addresses(service: &Object) -> impl Iterator<Item = Change> {
     })
 }
 
-/// k3s' Traefik does not come along, so the built-in proxy takes its class, unless that is off.
+/// Gives the class of k3s' Traefik, which does not come along, to the target's built-in proxy. The
+/// class stays as it is if that proxy is disabled.
 fn serve_built_in(class: &mut Object, target: &Objects) -> Option<Change> {
     let is_built_in = |it: &Object| {
         it.kind() == Kind::IngressClass && it.text("/spec/controller") == Some(ingress::CONTROLLER)

@@ -3,9 +3,9 @@
 //! First each object is judged alone. Then the objects go whose controller does not come along.
 //! Last, each remaining object brings the cluster-wide objects that it needs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use crate::clusters::{Source, Target};
+use crate::clusters::{Outlook, Source, Target};
 use crate::difference::Reason;
 use crate::needs::Needs;
 use crate::object::{Key, Kind, Object};
@@ -20,61 +20,95 @@ pub(crate) struct Selection<'a> {
 #[derive(Clone, Copy)]
 enum Verdict {
     Copy,
+    /// The object is left out for this reason, unless a copied object needs it.
     IfNeeded(Reason),
     Never(Reason),
 }
 
+/// An object with the verdict [`Verdict::IfNeeded`].
+struct Optional<'a> {
+    object: &'a Object,
+    reason: Reason,
+}
+
+/// A selection that is under way.
+#[derive(Default)]
+struct Candidates<'a> {
+    copied: Vec<&'a Object>,
+    optional: Vec<Optional<'a>>,
+    left_out: BTreeMap<Key, Reason>,
+}
+
 pub(crate) fn select<'a>(source: &'a Source, target: &Target, volumes: &Volumes) -> Selection<'a> {
-    let mut left_out = BTreeMap::new();
-    let mut copied = Vec::new();
-    let mut optional = Vec::new();
-    for (key, object) in &source.objects {
-        match judge(object, source, target, volumes) {
-            Verdict::Copy => copied.push(object),
-            Verdict::IfNeeded(reason) => optional.push((object, reason)),
+    let mut candidates = Candidates::default();
+    for object in source.objects.values() {
+        candidates.add(object, judge(object, source, target, volumes));
+    }
+
+    // This repeats, because an object that goes may be the controller of others.
+    while candidates.drop_partnerless(source, target) > 0 {}
+
+    candidates.add_needed();
+    candidates.finish()
+}
+
+impl<'a> Candidates<'a> {
+    fn add(&mut self, object: &'a Object, verdict: Verdict) {
+        match verdict {
+            Verdict::Copy => self.copied.push(object),
+            Verdict::IfNeeded(reason) => self.optional.push(Optional { object, reason }),
             Verdict::Never(reason) => {
-                left_out.insert(key.clone(), reason);
+                self.left_out.insert(object.key(), reason);
             }
         }
     }
 
-    // This repeats, because an object that goes may be the controller of others.
-    loop {
-        let candidates = copied
-            .iter()
-            .chain(optional.iter().map(|(object, _)| object));
-        let coming: BTreeSet<&str> = candidates.map(|object| object.uid()).collect();
-        let count = copied.len() + optional.len();
+    /// Leaves out each object that has a [`missing_partner`], and returns their number.
+    fn drop_partnerless(&mut self, source: &Source, target: &Target) -> usize {
+        let optional = self.optional.iter().map(|it| it.object);
+        let all: Vec<&Object> = self.copied.iter().copied().chain(optional).collect();
+        let outlook = Outlook::new(source, target, all);
+
+        let mut dropped = 0;
         let mut stays = |object: &Object| {
-            let reason = missing_partner(object, &coming, source, target);
-            left_out.extend(reason.map(|reason| (object.key(), reason)));
-            reason.is_none()
+            let Some(reason) = missing_partner(object, &outlook) else {
+                return true;
+            };
+            self.left_out.insert(object.key(), reason);
+            dropped += 1;
+            false
         };
+        self.copied.retain(|object| stays(object));
+        self.optional.retain(|it| stays(it.object));
+        dropped
+    }
 
-        copied.retain(|object| stays(object));
-        optional.retain(|(object, _)| stays(object));
-        if copied.len() + optional.len() == count {
-            break;
+    /// Copies each optional object that a copied object needs.
+    fn add_needed(&mut self) {
+        // The list grows meanwhile, so that a needed object brings its own needs.
+        let mut next = 0;
+        while let Some(&object) = self.copied.get(next) {
+            let needs = Needs::of(object);
+            if !needs.is_empty() {
+                let needed = self.optional.extract_if(.., |it| needs.includes(it.object));
+                self.copied.extend(needed.map(|it| it.object));
+            }
+            next += 1;
         }
     }
 
-    // The list grows meanwhile, so that what is needed brings its own needs.
-    let mut next = 0;
-    while let Some(&object) = copied.get(next) {
-        let needs = Needs::of(object);
-        if !needs.is_empty() {
-            let needed = optional.extract_if(.., |(other, _)| needs.includes(other));
-            copied.extend(needed.map(|(other, _)| other));
+    fn finish(mut self) -> Selection<'a> {
+        for Optional { object, reason } in self.optional {
+            self.left_out.insert(object.key(), reason);
         }
-        next += 1;
+        Selection {
+            copied: self.copied,
+            left_out: self.left_out,
+        }
     }
-
-    for (object, reason) in optional {
-        left_out.insert(object.key(), reason);
-    }
-    Selection { copied, left_out }
 }
 
+/// Judges an object without regard to which other objects are copied.
 fn judge(object: &Object, source: &Source, target: &Target, volumes: &Volumes) -> Verdict {
     if let Some(reason) = exclusion(object, source) {
         return Verdict::Never(reason);
@@ -164,8 +198,8 @@ fn cluster_wide(object: &Object, source: &Source) -> Verdict {
 
 /// The namespaces for whose sake a cluster-wide object exists, if the object tells.
 fn served_namespaces(object: &Object) -> Vec<&str> {
-    let mut namespaces: Vec<&str> = services(object).map(|(it, _)| it).collect();
-    namespaces.extend(object.release().map(|(namespace, _)| namespace));
+    let named = object.called_services().chain(object.release());
+    let mut namespaces: Vec<&str> = named.map(|it| it.namespace).collect();
 
     match object.kind() {
         Kind::Volume => namespaces.extend(object.text("/spec/claimRef/namespace")),
@@ -179,24 +213,6 @@ fn served_namespaces(object: &Object) -> Vec<&str> {
         _ => {}
     }
     namespaces
-}
-
-/// The namespaces and names of the Services that the API server calls because of the object.
-pub(crate) fn services(object: &Object) -> impl Iterator<Item = (&str, &str)> {
-    let references = match object.kind() {
-        Kind::ApiService => vec![&object.fields["spec"]["service"]],
-        Kind::Definition => {
-            vec![&object.fields["spec"]["conversion"]["webhook"]["clientConfig"]["service"]]
-        }
-        Kind::MutatingWebhooks | Kind::ValidatingWebhooks => {
-            let webhooks = object.items("/webhooks").iter();
-            webhooks.map(|it| &it["clientConfig"]["service"]).collect()
-        }
-        _ => Vec::new(),
-    };
-    references
-        .into_iter()
-        .filter_map(|service| service["namespace"].as_str().zip(service["name"].as_str()))
 }
 
 /// Why this target cannot take the object.
@@ -216,31 +232,21 @@ fn obstacle(
     }
 }
 
-/// Why the object would do harm without another, which is not among the `coming` uids.
-fn missing_partner(
-    object: &Object,
-    coming: &BTreeSet<&str>,
-    source: &Source,
-    target: &Target,
-) -> Option<Reason> {
+/// Why the object would do harm without another object, which the target will lack.
+fn missing_partner(object: &Object, outlook: &Outlook<'_>) -> Option<Reason> {
     if let Some(controller) = object.controller()
-        && !coming.contains(controller.uid.as_str())
+        && !outlook.is_copied(&controller.uid)
     {
         return Some(Reason::NoController);
     }
 
     // A later claim of the same name would get the data.
     let claim = object.text("/spec/claimRef/uid");
-    if object.kind() == Kind::Volume && claim.is_some_and(|uid| !coming.contains(uid)) {
+    if object.kind() == Kind::Volume && claim.is_some_and(|uid| !outlook.is_copied(uid)) {
         return Some(Reason::NotNeeded);
     }
 
-    let is_missing = |(namespace, name)| {
-        let key = Key::core("Service", Some(namespace), name);
-        let original = source.objects.get(&key);
-        !target.objects.contains_key(&key) && !original.is_some_and(|it| coming.contains(it.uid()))
-    };
     // A definition works without its webhook, in the stored version.
     let needs_services = object.kind() != Kind::Definition;
-    (needs_services && services(object).any(is_missing)).then_some(Reason::NoService)
+    (needs_services && !outlook.has_services_of(object)).then_some(Reason::NoService)
 }

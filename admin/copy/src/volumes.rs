@@ -10,8 +10,9 @@ use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use kontiki_rules::local_volumes;
 use serde_json::json;
 
+use crate::clusters::Outlook;
 use crate::difference::{Change, Reason};
-use crate::object::{Key, Kind, Object, Objects};
+use crate::object::{Key, Kind, NamespacedName, Object, Objects};
 use crate::origin;
 
 /// What the source's controllers have noted about a binding.
@@ -28,20 +29,17 @@ const IN_CLUSTER_DRIVERS: [&str; 4] = ["linstor", "longhorn", "openebs", "rook-c
 
 pub(crate) struct Volumes<'a> {
     source: &'a Objects,
-    /// The namespaces and names of the claims that the source's pods use.
-    in_use: BTreeSet<(&'a str, &'a str)>,
+    /// The claims that the source's pods use.
+    in_use: BTreeSet<NamespacedName<'a>>,
 }
 
 impl<'a> Volumes<'a> {
     pub(crate) fn of(source: &'a Objects) -> Self {
-        let mut in_use = BTreeSet::new();
-        let pods = source.values().filter(|it| it.kind() == Kind::Pod);
-        for pod in pods.filter(|pod| !origin::is_finished(pod)) {
-            for volume in pod.items("/spec/volumes") {
-                let claim = volume["persistentVolumeClaim"]["claimName"].as_str();
-                in_use.extend(pod.namespace().zip(claim));
-            }
-        }
+        let in_use = source
+            .values()
+            .filter(|object| object.kind() == Kind::Pod && !origin::is_finished(object))
+            .flat_map(claims_of)
+            .collect();
         Self { source, in_use }
     }
 
@@ -50,8 +48,7 @@ impl<'a> Volumes<'a> {
         let spec: PersistentVolumeSpec = volume.spec();
         let mut modes = spec.access_modes.iter().flatten();
         let has_one_writer = modes.any(|mode| mode.starts_with("ReadWriteOnce"));
-        let namespace = volume.text("/spec/claimRef/namespace");
-        let claim = namespace.zip(volume.text("/spec/claimRef/name"));
+        let claim = NamespacedName::of(&volume.fields["spec"]["claimRef"]);
 
         if matches!(volume.text("/status/phase"), Some("Failed" | "Released")) {
             Some(Reason::Released)
@@ -65,11 +62,11 @@ impl<'a> Volumes<'a> {
         }
     }
 
-    /// What a claim waits for, if the target will not have its volume.
-    pub(crate) fn waiting(&self, claim: &Object, has: impl Fn(&Key) -> bool) -> Option<Change> {
+    /// Returns what a claim waits for, if the target will not have its volume.
+    pub(crate) fn waiting(&self, claim: &Object, outlook: &Outlook<'_>) -> Option<Change> {
         let name = claim.text("/spec/volumeName")?;
         let key = Key::core("PersistentVolume", None, name);
-        if has(&key) {
+        if outlook.will_have(&key) {
             return None;
         }
 
@@ -105,6 +102,15 @@ pub(crate) fn rewrite_volume(volume: &mut Object) -> Change {
     Change::SharedVolume {
         driver: volume.text("/spec/csi/driver").map(str::to_owned),
     }
+}
+
+fn claims_of(pod: &Object) -> impl Iterator<Item = NamespacedName<'_>> {
+    pod.items("/spec/volumes").iter().filter_map(|volume| {
+        Some(NamespacedName {
+            namespace: pod.namespace()?,
+            name: volume["persistentVolumeClaim"]["claimName"].as_str()?,
+        })
+    })
 }
 
 fn forget_binding(object: &mut Object) {

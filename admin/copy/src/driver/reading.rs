@@ -5,88 +5,125 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use futures::{StreamExt as _, stream};
+use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIGroupList, APIResourceList, ListMeta};
 use kube::Client;
 use kube::api::ListParams;
 use kube::core::Request;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::{get, send};
-use crate::clusters::{Source, Target};
+use crate::clusters::{Clusters, Source, Target};
 use crate::discovery;
 use crate::limits::{PAGE_SIZE, REQUESTS_AT_ONCE};
-use crate::object::{Key, Kind, Object, Resource};
+use crate::object::{Key, Kind, Object, Objects, Resource};
 
+const OF_SOURCE: &str = "cannot read the source";
+const OF_TARGET: &str = "cannot read the target";
+
+/// What a cluster serves.
+struct Discovered {
+    /// A group's preferred version comes first.
+    served: Vec<Resource>,
+    /// The groups of aggregated APIs.
+    aggregated: BTreeSet<String>,
+    /// The error of each group and version that did not answer.
+    failed: BTreeMap<String, String>,
+}
+
+/// The objects of one kind, in one namespace or else in all.
+struct Collection {
+    resource: Arc<Resource>,
+    namespace: Option<String>,
+}
+
+struct Listed {
+    resource: Arc<Resource>,
+    objects: anyhow::Result<Vec<Object>>,
+}
+
+#[derive(Deserialize)]
+struct Page<T> {
+    #[serde(default)]
+    metadata: ListMeta,
+    items: Option<Vec<T>>,
+}
+
+#[derive(Deserialize)]
+struct ApiService {
+    #[serde(default)]
+    spec: ApiServiceSpec,
+}
+
+#[derive(Default, Deserialize)]
+struct ApiServiceSpec {
+    group: Option<String>,
+    /// Only an aggregated API has a Service.
+    service: Option<IgnoredAny>,
+}
+
+/// `chosen` has the namespaces that the user has named.
 pub(crate) async fn read(
     source: Client,
     target: Client,
     chosen: BTreeSet<String>,
-) -> anyhow::Result<(Source, Target)> {
-    let cluster = identify(&source).await.context("cannot read the source")?;
-    let other = identify(&target).await.context("cannot read the target")?;
+) -> anyhow::Result<Clusters> {
+    let source_id = identify(&source).await.context(OF_SOURCE)?;
+    let target_id = identify(&target).await.context(OF_TARGET)?;
     ensure!(
-        cluster != other,
+        source_id != target_id,
         "the source and the target are the same cluster"
     );
 
-    let served = discover(&target)
+    let served = discover(&target).await.context(OF_TARGET)?.served;
+    let originals = read_source(&source, source_id, chosen, &served)
         .await
-        .context("cannot read the target")?
-        .served;
-    let mut found = Source {
-        cluster,
-        chosen,
-        ..Source::default()
-    };
-    let reading = read_source(&source, &served, &mut found);
-    reading.await.context("cannot read the source")?;
+        .context(OF_SOURCE)?;
+    let present = read_target(&target, served, &originals)
+        .await
+        .context(OF_TARGET)?;
 
-    let reading = read_target(&target, served, &found);
-    let present = reading.await.context("cannot read the target")?;
-    Ok((found, present))
+    Ok(Clusters {
+        source: originals,
+        target: present,
+    })
 }
 
+/// Returns the uid of `kube-system`, which identifies a cluster.
 async fn identify(client: &Client) -> anyhow::Result<String> {
-    let namespace: Value = get(client, "/api/v1/namespaces/kube-system").await?;
-    let uid = namespace["metadata"]["uid"].as_str();
-    Ok(uid.context("kube-system has no uid")?.to_owned())
+    let namespace: Namespace = get(client, "/api/v1/namespaces/kube-system").await?;
+    namespace.metadata.uid.context("kube-system has no uid")
 }
 
 async fn read_source(
     client: &Client,
-    target: &[Resource],
-    source: &mut Source,
-) -> anyhow::Result<()> {
-    let found = discover(client).await?;
-    source.unread = found.failed;
-    source.aggregated = found.aggregated;
+    cluster: String,
+    chosen: BTreeSet<String>,
+    served_by_target: &[Resource],
+) -> anyhow::Result<Source> {
+    let discovered = discover(client).await?;
+    let definitions = read_definitions(client, &discovered.served).await?;
+    let resources = discovery::choose(&discovered.served, served_by_target, &definitions);
+    let collections = resources
+        .into_iter()
+        .flat_map(|resource| Collection::in_namespaces(resource, &chosen))
+        .collect();
 
-    let mut definitions = Vec::new();
-    for resource in found.served.iter().filter(|it| is(it, Kind::Definition)) {
-        definitions.extend(list(client, Arc::new(resource.clone()), None).await?);
-    }
-
-    let mut lists = Vec::new();
-    for resource in discovery::choose(&found.served, target, &definitions) {
-        let resource = Arc::new(resource);
-        if resource.is_namespaced && !source.chosen.is_empty() {
-            let namespaces = source.chosen.iter().cloned();
-            lists.extend(namespaces.map(|it| (Arc::clone(&resource), Some(it))));
-        } else {
-            lists.push((resource, None));
-        }
-    }
-
-    for (resource, listed) in list_all(client, lists).await {
-        match listed {
-            Ok(objects) => source
-                .objects
-                .extend(objects.into_iter().map(|it| (it.key(), it))),
-            // Without these, a StatefulSet would get empty volumes, or a volume two writers.
-            Err(error) if is(&resource, Kind::Claim) || is(&resource, Kind::Pod) => {
-                return Err(error);
-            }
+    let mut source = Source {
+        cluster,
+        chosen,
+        objects: Objects::new(),
+        unread: discovered.failed,
+        aggregated: discovered.aggregated,
+    };
+    for Listed { resource, objects } in list_all(client, collections).await {
+        match objects {
+            Ok(objects) => add(&mut source.objects, objects),
+            // Without claims a StatefulSet would get empty volumes, and without pods a volume might
+            // get two writers.
+            Err(error) if matches!(resource.kind(), Kind::Claim | Kind::Pod) => return Err(error),
             Err(error) => {
                 source.unread.insert(resource.name(), format!("{error:#}"));
             }
@@ -100,7 +137,16 @@ async fn read_source(
             "it has no namespace {name:?}"
         );
     }
-    Ok(())
+    Ok(source)
+}
+
+async fn read_definitions(client: &Client, served: &[Resource]) -> anyhow::Result<Vec<Object>> {
+    let mut definitions = Vec::new();
+    for resource in served.iter().filter(|it| it.kind() == Kind::Definition) {
+        let collection = Collection::whole(Arc::new(resource.clone()));
+        definitions.extend(list(client, &collection).await?);
+    }
+    Ok(definitions)
 }
 
 async fn read_target(
@@ -112,8 +158,10 @@ async fn read_target(
     let mut kinds: BTreeMap<String, Arc<Resource>> =
         used.map(|it| (it.name(), Arc::clone(it))).collect();
     kinds.retain(|_, resource| discovery::serves(&served, resource));
+
+    // These two kinds tell which addresses and ports are free.
     for resource in &served {
-        if is(resource, Kind::ServiceCidr) || is(resource, Kind::Service) {
+        if matches!(resource.kind(), Kind::Service | Kind::ServiceCidr) {
             kinds
                 .entry(resource.name())
                 .or_insert_with(|| Arc::new(resource.clone()));
@@ -122,61 +170,48 @@ async fn read_target(
 
     let mut target = Target {
         served,
-        ..Target::default()
+        objects: Objects::new(),
     };
-    let lists = kinds.into_values().map(|it| (it, None)).collect();
-    for (resource, listed) in list_all(client, lists).await {
-        let objects = listed.with_context(|| resource.name())?;
-        target
-            .objects
-            .extend(objects.into_iter().map(|it| (it.key(), it)));
+    let collections = kinds.into_values().map(Collection::whole).collect();
+    for Listed { resource, objects } in list_all(client, collections).await {
+        add(
+            &mut target.objects,
+            objects.with_context(|| resource.name())?,
+        );
     }
     Ok(target)
 }
 
-fn is(resource: &Resource, kind: Kind) -> bool {
-    Kind::of(&resource.group, &resource.kind) == kind
+fn add(objects: &mut Objects, listed: Vec<Object>) {
+    objects.extend(listed.into_iter().map(|object| (object.key(), object)));
 }
 
-#[derive(Default)]
-struct Discovered {
-    /// A group's preferred version comes first.
-    served: Vec<Resource>,
-    aggregated: BTreeSet<String>,
-    /// The error of each group and version that did not answer.
-    failed: BTreeMap<String, String>,
-}
-
-/// Asks no aggregated API, so one that is unavailable neither fails nor delays the copy.
+/// Asks no aggregated API, so an unavailable one neither fails nor delays the copy.
 async fn discover(client: &Client) -> anyhow::Result<Discovered> {
     let mut found = Discovered {
         served: discovery::resources(&get(client, "/api/v1").await?),
-        ..Discovered::default()
+        aggregated: aggregated_groups(client).await?,
+        failed: BTreeMap::new(),
     };
 
-    let services: Page = get(client, "/apis/apiregistration.k8s.io/v1/apiservices").await?;
-    let specs = services.items.iter().flatten().map(|it| &it["spec"]);
-    let aggregated = specs.filter(|spec| spec["service"].is_object());
-    let groups = aggregated.filter_map(|spec| spec["group"].as_str());
-    found.aggregated = groups.map(str::to_owned).collect();
-
-    let groups: APIGroupList = get(client, "/apis").await?;
-    let groups = groups.groups.into_iter();
-    let stored = groups.filter(|group| !found.aggregated.contains(&group.name));
-    let versions: Vec<_> = stored.flat_map(|group| group.versions).collect();
+    let list: APIGroupList = get(client, "/apis").await?;
+    let versions: Vec<String> = list
+        .groups
+        .into_iter()
+        .filter(|group| !found.aggregated.contains(&group.name))
+        .flat_map(|group| group.versions)
+        .map(|version| version.group_version)
+        .collect();
 
     let mut answers = stream::iter(versions)
         .map(|version| async move {
-            let path = format!("/apis/{}", version.group_version);
-            (
-                version.group_version,
-                get::<APIResourceList>(client, &path).await,
-            )
+            let answer = get::<APIResourceList>(client, &format!("/apis/{version}")).await;
+            (version, answer)
         })
         .buffered(REQUESTS_AT_ONCE);
     while let Some((version, answer)) = answers.next().await {
         match answer {
-            Ok(list) => found.served.extend(discovery::resources(&list)),
+            Ok(resources) => found.served.extend(discovery::resources(&resources)),
             Err(error) => {
                 found.failed.insert(version, format!("{error:#}"));
             }
@@ -185,41 +220,61 @@ async fn discover(client: &Client) -> anyhow::Result<Discovered> {
     Ok(found)
 }
 
-#[derive(Deserialize)]
-struct Page {
-    #[serde(default)]
-    metadata: ListMeta,
-    items: Option<Vec<Value>>,
+async fn aggregated_groups(client: &Client) -> anyhow::Result<BTreeSet<String>> {
+    let page: Page<ApiService> = get(client, "/apis/apiregistration.k8s.io/v1/apiservices").await?;
+
+    let specs = page.items.into_iter().flatten().map(|api| api.spec);
+    let aggregated = specs.filter(|spec| spec.service.is_some());
+    Ok(aggregated.filter_map(|spec| spec.group).collect())
 }
 
-/// Each list is of one namespace, or of all.
-async fn list_all(
-    client: &Client,
-    lists: Vec<(Arc<Resource>, Option<String>)>,
-) -> Vec<(Arc<Resource>, anyhow::Result<Vec<Object>>)> {
-    stream::iter(lists)
-        .map(|(resource, namespace)| async move {
-            let listed = list(client, Arc::clone(&resource), namespace.as_deref()).await;
-            (resource, listed)
+impl Collection {
+    fn whole(resource: Arc<Resource>) -> Self {
+        Self {
+            resource,
+            namespace: None,
+        }
+    }
+
+    /// Returns a collection for each of the namespaces. If there are none, or the kind is
+    /// cluster-wide, one collection has all objects.
+    fn in_namespaces(resource: Resource, namespaces: &BTreeSet<String>) -> Vec<Self> {
+        let resource = Arc::new(resource);
+        if namespaces.is_empty() || !resource.is_namespaced {
+            return vec![Self::whole(resource)];
+        }
+
+        let in_namespace = |namespace: &String| Self {
+            resource: Arc::clone(&resource),
+            namespace: Some(namespace.clone()),
+        };
+        namespaces.iter().map(in_namespace).collect()
+    }
+}
+
+async fn list_all(client: &Client, collections: Vec<Collection>) -> Vec<Listed> {
+    stream::iter(collections)
+        .map(|collection| async move {
+            Listed {
+                objects: list(client, &collection).await,
+                resource: collection.resource,
+            }
         })
         .buffer_unordered(REQUESTS_AT_ONCE)
         .collect()
         .await
 }
 
-async fn list(
-    client: &Client,
-    resource: Arc<Resource>,
-    namespace: Option<&str>,
-) -> anyhow::Result<Vec<Object>> {
-    let requests = Request::new(resource.path(namespace));
+async fn list(client: &Client, collection: &Collection) -> anyhow::Result<Vec<Object>> {
+    let resource = &collection.resource;
+    let requests = Request::new(resource.path(collection.namespace.as_deref()));
     let mut parameters = ListParams::default().limit(PAGE_SIZE);
     let mut objects = Vec::new();
 
     loop {
-        let page: Page = send(client, requests.list(&parameters)?).await?;
+        let page: Page<Value> = send(client, requests.list(&parameters)?).await?;
         for item in page.items.into_iter().flatten() {
-            objects.push(Object::parse(Arc::clone(&resource), item)?);
+            objects.push(Object::parse(Arc::clone(resource), item)?);
         }
 
         match page.metadata.continue_ {

@@ -23,7 +23,8 @@ use crate::object::{Key, Kind, Object};
 use crate::plan::{self, Action, Decisions, FIELD_MANAGER, Step};
 use crate::{mark, rewrite, services};
 
-/// Not [`FIELD_MANAGER`], whose presence says that a copy is incomplete.
+/// The manager of late owner references. It differs from [`FIELD_MANAGER`], whose presence says
+/// that a copy is incomplete.
 const OWNERS_MANAGER: &str = "kontiki-import-owners";
 
 pub(crate) async fn write(client: Client, decisions: Decisions) -> anyhow::Result<()> {
@@ -31,53 +32,28 @@ pub(crate) async fn write(client: Client, decisions: Decisions) -> anyhow::Resul
         client,
         cluster: decisions.cluster,
         uids: decisions.uids,
+        unlinked: Vec::new(),
+        failures: BTreeMap::new(),
         lacking_claims: BTreeSet::new(),
     };
-    let mut failures = BTreeMap::new();
-    let mut unowned = Vec::new();
 
-    for steps in decisions.steps.chunk_by(|a, b| a.stage == b.stage) {
-        let mut copied = 0;
-        for batch in steps.chunks(PROGRESS_INTERVAL) {
-            for (step, result) in each(batch.iter().collect(), |step| writer.copy(step)).await {
-                match result {
-                    Ok(uid) => {
-                        copied += 1;
-                        // Even an owner that is known by now may have come after it.
-                        unowned.extend((!step.owners.is_empty()).then_some(step));
-                        writer.uids.insert(step.uid.clone(), uid);
-                    }
-                    Err(error) => {
-                        writer.note_failure(step);
-                        failures.insert(step.copy.key(), error);
-                    }
-                }
-            }
-            println!("{}: {copied} of {}", batch[0].stage, steps.len());
-        }
-
-        let has_owners = |step: &mut &Step| writer.owners(step).len() == step.owners.len();
-        let ready = unowned.extract_if(.., has_owners).collect();
-        for (step, result) in each(ready, |step| writer.link(step)).await {
-            failures.extend(result.err().map(|error| (step.copy.key(), error)));
-        }
+    for stage in decisions.steps.chunk_by(|a, b| a.stage == b.stage) {
+        writer.copy_stage(stage).await;
+        writer.link_ready().await;
     }
 
-    conclude(&failures, decisions.unread.len())
+    conclude(&writer.failures, decisions.unread.len())
 }
 
-async fn each<'a, T, F: Future<Output = T>>(
-    steps: Vec<&'a Step>,
-    work: impl Fn(&'a Step) -> F,
-) -> Vec<(&'a Step, T)> {
-    let futures: Vec<F> = steps.iter().copied().map(work).collect();
-    let results: Vec<T> = stream::iter(futures)
+/// Runs [`REQUESTS_AT_ONCE`] writes at a time, and returns their results in order.
+async fn concurrently<F: Future>(writes: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+    stream::iter(writes)
         .buffered(REQUESTS_AT_ONCE)
         .collect()
-        .await;
-    steps.into_iter().zip(results).collect()
+        .await
 }
 
+/// Prints the failures, and fails unless the copy is complete.
 fn conclude(failures: &BTreeMap<Key, anyhow::Error>, unread: usize) -> anyhow::Result<()> {
     for (key, error) in failures {
         eprintln!("Failed: {}", escaped(&format!("{key}: {error:#}")));
@@ -92,24 +68,71 @@ fn conclude(failures: &BTreeMap<Key, anyhow::Error>, unread: usize) -> anyhow::R
     Ok(())
 }
 
-struct Writer {
+struct Writer<'a> {
     client: Client,
     cluster: String,
     /// The uid in the target for each uid in the source.
     uids: BTreeMap<String, String>,
+    /// The written copies that may still lack a reference to an owner.
+    unlinked: Vec<&'a Step>,
+    failures: BTreeMap<Key, anyhow::Error>,
     /// The namespaces in which a claim has failed.
     lacking_claims: BTreeSet<Option<String>>,
 }
 
-impl Writer {
-    fn note_failure(&mut self, step: &Step) {
+impl<'a> Writer<'a> {
+    /// Writes the steps of one stage, and prints the progress.
+    async fn copy_stage(&mut self, steps: &'a [Step]) {
+        let mut copied = 0;
+        for batch in steps.chunks(PROGRESS_INTERVAL) {
+            let results = concurrently(batch.iter().map(|step| self.copy(step))).await;
+
+            for (step, result) in batch.iter().zip(results) {
+                match result {
+                    Ok(uid) => {
+                        copied += 1;
+                        self.note_copy(step, uid);
+                    }
+                    Err(error) => self.note_failure(step, error),
+                }
+            }
+            println!("{}: {copied} of {}", batch[0].stage, steps.len());
+        }
+    }
+
+    fn note_copy(&mut self, step: &'a Step, uid: String) {
+        self.uids.insert(step.uid.clone(), uid);
+        // Even an owner that is known by now may have been written after this copy.
+        if !step.owners.is_empty() {
+            self.unlinked.push(step);
+        }
+    }
+
+    fn note_failure(&mut self, step: &Step, error: anyhow::Error) {
+        self.failures.insert(step.copy.key(), error);
         if step.copy.kind() == Kind::Claim {
             self.lacking_claims
                 .insert(step.copy.metadata.namespace.clone());
         }
     }
 
-    /// Returns the uid of the copy.
+    /// Completes the references of each copy whose owners have all been written.
+    async fn link_ready(&mut self) {
+        let has_uid = |owner: &OwnerReference| self.uids.contains_key(&owner.uid);
+        let ready: Vec<&Step> = self
+            .unlinked
+            .extract_if(.., |step| step.owners.iter().all(has_uid))
+            .collect();
+
+        let results = concurrently(ready.iter().map(|step| self.link(step))).await;
+        for (step, result) in ready.iter().zip(results) {
+            if let Err(error) = result {
+                self.failures.insert(step.copy.key(), error);
+            }
+        }
+    }
+
+    /// Writes the object and its field managers, and returns the uid of the copy.
     async fn copy(&self, step: &Step) -> anyhow::Result<String> {
         let mut copy = step.copy.clone();
         ensure!(
@@ -129,17 +152,9 @@ impl Writer {
             }
         };
 
-        // An empty list would leave the managers as they are. One empty entry clears them.
-        let managers = match step.managers.as_slice() {
-            [] => json!([{}]),
-            managers => json!(managers),
-        };
-        let patch = json!({"uid": written.uid(), "managedFields": managers});
-        match retry(|| self.patch(&copy, FIELD_MANAGER, &patch)).await {
-            // A workload has pruned this revision, or a Job has ended and expired.
-            Err(error) if refusal(&error).is_some_and(|it| it.is_not_found()) => {}
-            result => result.context("cannot restore its field managers")?,
-        }
+        self.restore_managers(step, written.uid())
+            .await
+            .context("cannot restore its field managers")?;
 
         if copy.kind() == Kind::Definition {
             self.await_established(&copy).await?;
@@ -147,6 +162,24 @@ impl Writer {
         Ok(written.uid().to_owned())
     }
 
+    /// Gives the copy its original's field managers. The copy's `uid` keeps the patch from hitting
+    /// a successor.
+    async fn restore_managers(&self, step: &Step, uid: &str) -> anyhow::Result<()> {
+        // An empty list would leave the managers as they are. One empty entry clears them.
+        let managers = match step.managers.as_slice() {
+            [] => json!([{}]),
+            managers => json!(managers),
+        };
+        let patch = json!({"uid": uid, "managedFields": managers});
+
+        match retry(|| self.patch(&step.copy, FIELD_MANAGER, &patch)).await {
+            // A workload has pruned this revision, or a Job has ended and expired.
+            Err(error) if refusal(&error).is_some_and(|it| it.is_not_found()) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Creates or updates the copy, and returns the object that the target has afterwards.
     async fn put(&self, copy: &Object, action: Action) -> anyhow::Result<Object> {
         if action == Action::Create {
             match self.store(copy, None).await {
@@ -168,7 +201,7 @@ impl Writer {
             .await
     }
 
-    /// The references to those of its owners that the target has by now.
+    /// Returns the references to the step's owners that the target has by now.
     fn owners(&self, step: &Step) -> Vec<OwnerReference> {
         let translate = |owner: &OwnerReference| {
             let uid = self.uids.get(&owner.uid)?.clone();
@@ -180,6 +213,7 @@ impl Writer {
         step.owners.iter().filter_map(translate).collect()
     }
 
+    /// Adds the owner references that the step's copy lacks.
     async fn link(&self, step: &Step) -> anyhow::Result<()> {
         let add_missing = || async {
             let present = self.get(&step.copy).await?;
@@ -189,9 +223,10 @@ impl Writer {
                 return Ok(());
             }
 
+            let owners = [present.owners(), &missing].concat();
             let patch = json!({
                 "resourceVersion": present.metadata.resource_version,
-                "ownerReferences": ([present.owners(), &missing].concat()),
+                "ownerReferences": owners,
             });
             self.patch(&present, OWNERS_MANAGER, &patch).await
         };
@@ -217,10 +252,10 @@ impl Writer {
         Ok(Object::parse(object.resource.clone(), answer)?)
     }
 
-    /// Creates the object, or replaces the one of this name.
+    /// Creates the object, or replaces the target's object with the name `replaced`.
     async fn store(&self, object: &Object, replaced: Option<&str>) -> anyhow::Result<Object> {
         let path = object.resource.path(object.namespace());
-        // Strict, because a field that the target does not know may be a guard.
+        // Validation is strict, because a field that the target does not know may be a guard.
         let query = format!("fieldManager={FIELD_MANAGER}&fieldValidation=Strict");
         let request = match replaced {
             None => http::Request::post(format!("{path}?{query}")),
@@ -248,12 +283,12 @@ fn requests(object: &Object) -> Request {
     Request::new(object.resource.path(object.namespace()))
 }
 
-/// The name of a role may have spaces and other signs.
+/// Encodes a name for a path. The name of a role may have spaces and other signs.
 fn encoded(name: &str) -> String {
     percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
-/// Repeats after a conflict with a controller, and while the server is busy.
+/// Repeats an attempt after a conflict with a controller, and while the server is busy.
 async fn retry<T, F>(attempt: impl Fn() -> F) -> anyhow::Result<T>
 where
     F: Future<Output = anyhow::Result<T>>,
@@ -271,7 +306,8 @@ where
     attempt().await
 }
 
-/// Whether the Service has given up an address or a port that the target has refused.
+/// Removes from a Service each address or port that the target has refused, and prints the changes.
+/// Returns whether the Service has changed, so that another attempt may succeed.
 fn give_up_addresses(service: &mut Object, error: &anyhow::Error) -> bool {
     let Some(status) = refusal(error).filter(|_| service.kind() == Kind::Service) else {
         return false;

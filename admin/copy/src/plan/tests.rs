@@ -455,7 +455,7 @@ fn a_copy_has_nothing_that_the_source_has_assigned() {
         ),
     ];
     for (original, expected) in cases {
-        let (copy, _) = rewrite::rewrite(&object(original), &Objects::new());
+        let copy = rewrite(&object(original), &Objects::new()).copy;
 
         let mut expected = object(expected);
         expected.metadata.uid = None;
@@ -505,6 +505,7 @@ fn a_service_gives_up_only_what_the_target_has_refused() {
         "Service a/dns {spec: {clusterIPs: [10.96.0.5], ports: \
          [{port: 53, nodePort: 53}, {port: 53, nodePort: 53}, {port: 80, nodePort: 30080}]}}",
     );
+
     assert_eq!(services::give_up(&mut service, "spec.ports[0].name"), []);
     assert_eq!(
         services::give_up(&mut service, "spec.ports[0].nodePort").len(),
@@ -514,7 +515,8 @@ fn a_service_gives_up_only_what_the_target_has_refused() {
 
     let ports = json!([{"port": 53}, {"port": 53}, {"port": 80, "nodePort": 30080}]);
     assert_eq!(service.fields["spec"], json!({"ports": ports}));
-    // Or the driver would try for ever.
+
+    // A second refusal removes nothing, or the driver would try for ever.
     assert_eq!(services::give_up(&mut service, "spec.clusterIPs"), []);
 }
 
