@@ -1,7 +1,7 @@
 //! `kontiki backup export`: the way out, to etcd and kube-apiserver.
 //!
 //! kube-apiserver reads objects that are stored as JSON, and the same encryption. So the snapshot
-//! only loses Kontiki's own keys, among them the private ones and the history of Secrets.
+//! only loses the entries below `/kontiki/`, among them private keys and the history of Secrets.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -47,9 +47,16 @@ struct Setting {
 /// What the snapshot says about the flags that kube-apiserver needs.
 #[derive(Default)]
 struct Found {
+    /// The cluster-wide settings, by the names of their flags.
     settings: BTreeMap<String, Setting>,
-    /// Some value needs a key that is not in the backup.
+    /// Whether a value needs an encryption key that is not in the backup.
     has_other_encryption: bool,
+}
+
+impl Found {
+    fn setting(&self, flag: &str) -> Option<&str> {
+        Some(&self.settings.get(flag)?.value)
+    }
 }
 
 impl Arguments {
@@ -70,28 +77,20 @@ impl Arguments {
 
         let files = key_files(keys)?;
         let keyring = read_keyring(keys)?;
-        private_folder(out)?;
-        private_folder(&out.join("pki"))?;
-        for (name, text) in files {
-            write_private(&out.join("pki").join(name), &text)?;
-        }
-        if !keyring.keys.is_empty() {
-            write_private(&out.join(keyring::FILE), &keyring.text())?;
-        }
+        write_keys(out, &files, &keyring)?;
 
         let found = write_snapshot(&input, &keyring, &out.join(SNAPSHOT))
             .with_context(|| format!("cannot write to {}", out.display()))?;
         println!("Exported revision {revision} to {}.", out.display());
-        print!(
-            "{}",
-            instructions(&std::path::absolute(out)?, &found, &keyring)
-        );
+
+        let out = std::path::absolute(out)?;
+        print!("{}", instructions(&out, &found, &keyring));
         Ok(())
     }
 }
 
-/// Returns the files of the keys, under kubeadm's names.
-fn key_files(keys: &Keys) -> Result<Vec<(&'static str, String)>> {
+/// Returns the text of each file for the folder `pki`, by the name that kubeadm gives the file.
+fn key_files(keys: &Keys) -> Result<BTreeMap<&'static str, String>> {
     let text = |name: &str| {
         keys.get(name)
             .map(|it| String::from_utf8_lossy(it).into_owned())
@@ -105,13 +104,13 @@ fn key_files(keys: &Keys) -> Result<Vec<(&'static str, String)>> {
     );
 
     let token_keys = required("sa.key")?;
-    let mut files = vec![
+    let mut files = BTreeMap::from([
         ("ca.crt", required("ca.crt")?),
         ("ca.key", authority_key),
         ("sa.pub", pem::public_token_keys(&token_keys)?),
-        // Both programs sign with the first.
+        // Like a server, kube-apiserver signs with the first key of the file.
         ("sa.key", token_keys),
-    ];
+    ]);
     for name in ["front-proxy-ca.crt", "front-proxy-ca.key"] {
         files.extend(text(name).map(|text| (name, text)));
     }
@@ -126,6 +125,21 @@ fn read_keyring(keys: &Keys) -> Result<Keyring> {
         .map_err(|why| anyhow!("{}: {why}", keyring::FILE))
 }
 
+fn write_keys(out: &Path, files: &BTreeMap<&str, String>, keyring: &Keyring) -> Result<()> {
+    let pki = out.join("pki");
+    private_folder(out)?;
+    private_folder(&pki)?;
+
+    for (name, text) in files {
+        write_private(&pki.join(name), text)?;
+    }
+    if !keyring.keys.is_empty() {
+        write_private(&out.join(keyring::FILE), &keyring.text())?;
+    }
+    Ok(())
+}
+
+/// Writes the snapshot without Kontiki's own entries, and returns what it has seen on the way.
 fn write_snapshot(input: &Input<'_>, keyring: &Keyring, path: &Path) -> Result<Found> {
     let db = Db::open(&*input.snapshot)?;
     let file = File::options()
@@ -153,11 +167,9 @@ fn write_snapshot(input: &Input<'_>, keyring: &Keyring, path: &Path) -> Result<F
     Ok(found)
 }
 
-fn instructions(out: &Path, found: &Found, keyring: &Keyring) -> String {
+fn api_server_flags(out: &Path, found: &Found, keyring: &Keyring) -> Vec<String> {
     let out = out.display();
-    let setting = |flag: &str| found.settings.get(flag).map(|it| it.value.as_str());
-
-    let mut api_server = vec![
+    let mut flags = vec![
         "--allow-privileged=true".to_owned(),
         "--authorization-mode=Node,RBAC".to_owned(),
         format!("--client-ca-file={out}/pki/ca.crt"),
@@ -167,21 +179,30 @@ fn instructions(out: &Path, found: &Found, keyring: &Keyring) -> String {
         format!("--service-account-key-file={out}/pki/sa.pub"),
         format!("--service-account-signing-key-file={out}/pki/sa.key"),
     ];
-    let issuers = setting("service-account-issuer")
-        .unwrap_or(ISSUER)
-        .split(',');
-    api_server.extend(issuers.map(|url| format!("--service-account-issuer={url}")));
-    api_server.extend(setting("api-audiences").map(|list| format!("--api-audiences={list}")));
-    let services = setting(SERVICE_NETWORK);
-    api_server.extend(services.map(|range| format!("--service-cluster-ip-range={range}")));
-    if found.has_other_encryption {
-        api_server.push("--encryption-provider-config=THE FILE THAT THE SERVERS HAVE".to_owned());
-    } else if !keyring.keys.is_empty() {
-        api_server.push(format!(
-            "--encryption-provider-config={out}/{}",
-            keyring::FILE
-        ));
+
+    let issuers = found.setting("service-account-issuer").unwrap_or(ISSUER);
+    for url in issuers.split(',') {
+        flags.push(format!("--service-account-issuer={url}"));
     }
+    if let Some(audiences) = found.setting("api-audiences") {
+        flags.push(format!("--api-audiences={audiences}"));
+    }
+    if let Some(range) = found.setting(SERVICE_NETWORK) {
+        flags.push(format!("--service-cluster-ip-range={range}"));
+    }
+
+    if found.has_other_encryption {
+        flags.push("--encryption-provider-config=THE FILE THAT THE SERVERS HAVE".to_owned());
+    } else if !keyring.keys.is_empty() {
+        let file = keyring::FILE;
+        flags.push(format!("--encryption-provider-config={out}/{file}"));
+    }
+    flags
+}
+
+fn instructions(out: &Path, found: &Found, keyring: &Keyring) -> String {
+    let flags = api_server_flags(out, found, keyring);
+    let out = out.display();
 
     let mut text = format!(
         "Restore it for etcd, so that no client's revision is reused:\n  \
@@ -189,10 +210,11 @@ fn instructions(out: &Path, found: &Found, keyring: &Keyring) -> String {
          Replace the agents with kubelets: kube-apiserver refuses what their built-in parts read.\n\
          Give kube-apiserver certificates from the CA, also for kubelets, and these flags:\n"
     );
-    for flag in api_server {
+    for flag in flags {
         text += &format!("  {}\n", escaped(&flag));
     }
-    if let Some(pods) = setting(POD_NETWORK) {
+
+    if let Some(pods) = found.setting(POD_NETWORK) {
         let pods = escaped(pods);
         text += &format!(
             "Give kube-controller-manager:\n  --allocate-node-cidrs=true\n  --cluster-cidr={pods}\n"

@@ -1,5 +1,5 @@
-//! `kontiki import SNAPSHOT`: makes this machine a server that is a kubeadm cluster, with its keys,
-//! its settings and all its objects.
+//! `kontiki import SNAPSHOT`: makes this machine the server of a former kubeadm cluster, with that
+//! cluster's keys, settings and objects.
 //!
 //! The source is only read. Every object is converted once for the report, and nothing is written
 //! until the operator has accepted by name what would be lost. The rest is a restore of the
@@ -83,19 +83,7 @@ impl Options {
         confirm: Option<Confirm>,
         check: &dyn Fn(&Path) -> Result<()>,
     ) -> Result<()> {
-        let name = snapshot.display();
-        let source = File::open(snapshot).with_context(|| format!("cannot read {name}"))?;
-        ensure!(
-            !file::is_backup(&source),
-            "{name} is a backup of Kontiki: use `kontiki backup restore`"
-        );
-        ensure!(
-            trailer::is_present(source.metadata()?.len()),
-            "{name} is truncated, or not from `etcdctl snapshot save`"
-        );
-        file::verify_snapshot(&source)
-            .with_context(|| format!("{name} is truncated or damaged"))?;
-
+        let source = open_verified(snapshot)?;
         let db = Db::open(&source)?;
         let live = LiveKeys::of(&db)?;
         let plan = self.plan(&live, check)?;
@@ -114,6 +102,7 @@ impl Options {
 
         confirm.ask(&text)?;
         self.install(&plan, &live)?;
+
         println!("Imported. Stop the old control plane and its etcd if they still run. Then start");
         println!("`kontiki server`, such as with `systemctl enable --now kontiki-server`.");
         println!("Keep the snapshot: going back restores it, as docs/guide/move.md describes.");
@@ -136,12 +125,14 @@ impl Options {
         survey.conclude(&control_plane, &mut settings, &mut report)?;
 
         self.add_own_flags(&mut settings)?;
+
         let draft = tempfile::NamedTempFile::new().context("cannot create a temporary file")?;
         fs::write(&draft, settings.text())?;
         check(draft.path()).context(
             "a server would not start with the old settings; --accept leaves out a flag's file",
         )?;
 
+        // This flag comes after the check, because its file is not written yet.
         if keys.unmanaged_encryption().is_some() {
             settings.set(encryption::FLAG, self.encryption_file()?.to_string_lossy());
         }
@@ -166,13 +157,14 @@ impl Options {
         Ok(())
     }
 
-    /// A copy, because `kubeadm reset` may delete the original.
+    /// Returns the path for a copy of the encryption keys. `kubeadm reset` may delete the original.
     fn encryption_file(&self) -> Result<PathBuf> {
         let config = std::path::absolute(&self.config)?;
         Ok(config.with_file_name("encryption-provider-config.yaml"))
     }
 
-    /// An earlier import may have written the same file. Any other is the operator's.
+    /// Fails if the configuration file has the operator's settings. An earlier import may have
+    /// written the file that this import would write.
     fn ensure_replaceable(&self, settings: &Settings) -> Result<()> {
         let name = self.config.display();
         match fs::read(&self.config) {
@@ -183,6 +175,7 @@ impl Options {
         }
     }
 
+    /// Warns of what on this machine would make the new server fail, or lose changes.
     fn examine_machine(&self, settings: &Settings, report: &mut Report) {
         let api = settings.api_address;
         if !machine::is_own(api.ip()) {
@@ -191,12 +184,14 @@ impl Options {
                 "This machine lacks the cluster's address {address}. The server needs it to start."
             ));
         }
+
         if TcpStream::connect_timeout(&api, CONNECT_TIMEOUT).is_ok() {
             report.warn(format!(
                 "The old API server still answers at {api}. Changes since the snapshot are lost: \
                  stop it on all machines, and then save the snapshot that you import."
             ));
         }
+
         if self.data_dir.join("member").exists() {
             let data_dir = self.data_dir.display();
             report.warn(format!(
@@ -228,13 +223,21 @@ impl Options {
         }
         write(&self.config, &plan.settings.text())?;
 
+        let server = self.new_server(plan)?;
+        eprintln!("Writing the store");
+        server.install(&input, revision, data_dir)
+    }
+
+    /// Describes the only member of the new store, at the old API server's address.
+    fn new_server(&self, plan: &Plan) -> Result<NewServer> {
         let name = self.name.clone().map_or_else(net::host_name, Ok)?;
         let address = plan.settings.api_address.ip();
         let peer = Peer {
             name: name.clone(),
             peer_urls: vec![format!("https://{}", SocketAddr::new(address, PEER_PORT))],
         };
-        let server = NewServer {
+
+        Ok(NewServer {
             name,
             peers: vec![peer],
             address,
@@ -242,13 +245,29 @@ impl Options {
                 Some(_) => encryption::FORMAT,
                 None => format::INITIAL,
             },
-        };
-        eprintln!("Writing the store");
-        server.install(&input, revision, data_dir)
+        })
     }
 }
 
-/// The file has no name, so it never outlives the process. `/tmp` may be too small for it.
+/// Opens a snapshot of etcd, and checks its checksum.
+fn open_verified(snapshot: &Path) -> Result<File> {
+    let name = snapshot.display();
+    let source = File::open(snapshot).with_context(|| format!("cannot read {name}"))?;
+
+    ensure!(
+        !file::is_backup(&source),
+        "{name} is a backup of Kontiki: use `kontiki backup restore`"
+    );
+    ensure!(
+        trailer::is_present(source.metadata()?.len()),
+        "{name} is truncated, or not from `etcdctl snapshot save`"
+    );
+    file::verify_snapshot(&source).with_context(|| format!("{name} is truncated or damaged"))?;
+    Ok(source)
+}
+
+/// Writes the converted snapshot into the data directory, because `/tmp` may be too small. The file
+/// has no name, so it never outlives the process.
 fn convert(live: &LiveKeys<'_, File>, converter: &Converter, data_dir: &Path) -> Result<File> {
     let converted = tempfile::tempfile_in(data_dir)
         .with_context(|| format!("cannot write to {}", data_dir.display()))?;

@@ -29,7 +29,8 @@ struct Claim {
     name: String,
 }
 
-/// `None` without claims, or if the API does not answer: a backup needs no quorum.
+/// Returns the sentence that names the claims. There is none without claims, or if the API does not
+/// answer: a backup needs no quorum.
 pub(crate) async fn uncovered(server: &local::Server) -> Option<String> {
     let client = server.api().await.ok()?;
     let listing = api::get::<Volumes>(&client, "/api/v1/persistentvolumes");
@@ -38,16 +39,15 @@ pub(crate) async fn uncovered(server: &local::Server) -> Option<String> {
         .ok()?
         .ok()?;
 
-    sentence(
-        volumes
-            .items
-            .into_iter()
-            .filter_map(|it| it.spec.claim_ref)
-            .collect(),
-    )
+    let claims = volumes.items.into_iter().filter_map(|it| it.spec.claim_ref);
+    sentence(claims.collect())
 }
 
 fn sentence(mut claims: Vec<Claim>) -> Option<String> {
+    if claims.is_empty() {
+        return None;
+    }
+
     claims.sort();
     let named = claims.iter().take(CLAIMS_NAMED_MAX);
     let names: Vec<_> = named
@@ -58,12 +58,10 @@ fn sentence(mut claims: Vec<Claim>) -> Option<String> {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
-    (!names.is_empty()).then(|| {
-        format!(
-            "The backup lacks the data in these claims: {}{more}. Save it with restic or Velero.",
-            names.join(", ")
-        )
-    })
+    Some(format!(
+        "The backup lacks the data in these claims: {}{more}. Save it with restic or Velero.",
+        names.join(", ")
+    ))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use kontiki_auth::admission::PLUGINS;
 use kontiki_auth::authentication::token::ISSUER;
 use kontiki_control::cluster_settings::{POD_NETWORK, SERVICE_NETWORK};
 use kontiki_control::join::client::API_PORT;
+use kontiki_encodings::literal;
 use kontiki_schema::yaml;
 use serde_json::{Map, Value};
 
@@ -19,16 +20,21 @@ use super::report::Report;
 const SAME_FILES: &str = "admission-control-config-file audit-log-path audit-policy-file \
     authentication-config authentication-token-webhook-config-file authorization-config";
 
-/// Flags that a server has under the same name, each after the flag that it depends on.
-const SAME_VALUES: [(&str, &str); 2] = [
-    (
-        "audit-log-path",
-        "audit-log-maxage audit-log-maxbackup audit-log-maxsize audit-log-compress",
-    ),
-    (
-        "authentication-token-webhook-config-file",
-        "authentication-token-webhook-cache-ttl authentication-token-webhook-version",
-    ),
+/// Flags that a server has under the same name, and accepts only together with another flag.
+struct Dependent {
+    flags: &'static str,
+    required: &'static str,
+}
+
+const SAME_VALUES: [Dependent; 2] = [
+    Dependent {
+        flags: "audit-log-maxage audit-log-maxbackup audit-log-maxsize audit-log-compress",
+        required: "audit-log-path",
+    },
+    Dependent {
+        flags: "authentication-token-webhook-cache-ttl authentication-token-webhook-version",
+        required: "authentication-token-webhook-config-file",
+    },
 ];
 
 /// Flags of kube-apiserver that the import examines one by one, or that describe the old store.
@@ -75,7 +81,7 @@ const SERVICE_NETWORK_DEFAULT: &str = "10.0.0.0/24";
 #[derive(Debug)]
 pub(super) struct Settings {
     flags: Map<String, Value>,
-    /// Where the old API server is.
+    /// The address of the old API server, which the new server takes over.
     pub api_address: SocketAddr,
 }
 
@@ -89,12 +95,14 @@ impl Settings {
     }
 }
 
+/// Returns the settings that carry over, and adds each difference and loss to the report.
 pub(super) fn translate(control_plane: &ControlPlane, report: &mut Report) -> Result<Settings> {
     let api_server = &control_plane.api_server;
     let mut settings = addresses(api_server)?;
-    networks(control_plane, &mut settings, report);
-    issuer(api_server, &mut settings);
-    carry_same(api_server, &mut settings, report);
+    carry_networks(control_plane, &mut settings, report);
+    carry_issuer(api_server, &mut settings);
+    carry_files(api_server, &mut settings, report);
+    carry_values(api_server, &mut settings);
 
     // kubeadm's kubelets sign their own serving certificates, and nobody verifies them.
     if api_server.flag("kubelet-certificate-authority").is_none() {
@@ -102,16 +110,18 @@ pub(super) fn translate(control_plane: &ControlPlane, report: &mut Report) -> Re
         report.differs("Kubelets stay unverified, until you remove kubelet-insecure-tls.");
     }
 
-    authorization(api_server, report);
-    admission(api_server, report);
-    others(api_server, report);
-    controllers(control_plane, report);
+    check_authorization(api_server, report);
+    check_admission(api_server, report);
+    check_other_flags(api_server, report);
+    check_controllers(control_plane, report);
+
     report
         .differs("`kubeadm join` and `kubeadm upgrade` stop working: use `kontiki token create`.");
     report.differs("A webhook on a kubelet's node has to listen on its loopback address too.");
     Ok(settings)
 }
 
+/// Begins the settings with the addresses at which the API server is reached, and listens.
 fn addresses(api_server: &Component) -> Result<Settings> {
     let address = api_server.flag("advertise-address");
     let address = address.context("kube-apiserver has no --advertise-address: add it")?;
@@ -138,7 +148,7 @@ fn addresses(api_server: &Component) -> Result<Settings> {
     Ok(settings)
 }
 
-fn networks(control_plane: &ControlPlane, settings: &mut Settings, report: &mut Report) {
+fn carry_networks(control_plane: &ControlPlane, settings: &mut Settings, report: &mut Report) {
     let services = control_plane.api_server.flag("service-cluster-ip-range");
     settings.set(SERVICE_NETWORK, services.unwrap_or(SERVICE_NETWORK_DEFAULT));
 
@@ -151,7 +161,7 @@ fn networks(control_plane: &ControlPlane, settings: &mut Settings, report: &mut 
     }
 }
 
-fn issuer(api_server: &Component, settings: &mut Settings) {
+fn carry_issuer(api_server: &Component, settings: &mut Settings) {
     let urls = api_server.list("service-account-issuer");
     let audiences = api_server.list("api-audiences");
     if !audiences.is_empty() && audiences != urls {
@@ -163,7 +173,7 @@ fn issuer(api_server: &Component, settings: &mut Settings) {
 }
 
 /// A file that the operator has accepted to lose is left out: a server may refuse what it says.
-fn carry_same(api_server: &Component, settings: &mut Settings, report: &mut Report) {
+fn carry_files(api_server: &Component, settings: &mut Settings, report: &mut Report) {
     for flag in SAME_FILES.split(' ') {
         let Some(path) = api_server.flag(flag) else {
             continue;
@@ -182,8 +192,11 @@ fn carry_same(api_server: &Component, settings: &mut Settings, report: &mut Repo
             ));
         }
     }
+}
 
-    for (required, flags) in SAME_VALUES {
+/// Runs after [`carry_files`], which sets the flags that these values depend on.
+fn carry_values(api_server: &Component, settings: &mut Settings) {
+    for Dependent { flags, required } in SAME_VALUES {
         if !settings.flags.contains_key(required) {
             continue;
         }
@@ -197,7 +210,7 @@ fn carry_same(api_server: &Component, settings: &mut Settings, report: &mut Repo
     }
 }
 
-fn authorization(api_server: &Component, report: &mut Report) {
+fn check_authorization(api_server: &Component, report: &mut Report) {
     if api_server.flag("authorization-config").is_some() {
         return;
     }
@@ -216,7 +229,7 @@ fn authorization(api_server: &Component, report: &mut Report) {
     }
 }
 
-fn admission(api_server: &Component, report: &mut Report) {
+fn check_admission(api_server: &Component, report: &mut Report) {
     let runs = |name: &str| has(ALWAYS_ON, name) || PLUGINS.iter().any(|it| it.name() == name);
 
     for name in api_server.list("enable-admission-plugins") {
@@ -238,12 +251,13 @@ fn admission(api_server: &Component, report: &mut Report) {
     }
 }
 
-fn others(api_server: &Component, report: &mut Report) {
+/// Reports each flag of kube-apiserver that no other step has handled.
+fn check_other_flags(api_server: &Component, report: &mut Report) {
     for flag in api_server.flags.keys() {
         let value = api_server.flag(flag).unwrap_or_default();
         let is_known = has(EXAMINED, flag)
             || has(SAME_FILES, flag)
-            || SAME_VALUES.iter().any(|(_, flags)| has(flags, flag))
+            || SAME_VALUES.iter().any(|same| has(same.flags, flag))
             || has(EQUIVALENT, &format!("{flag}={value}"));
 
         if is_known || value.is_empty() {
@@ -258,20 +272,21 @@ fn others(api_server: &Component, report: &mut Report) {
 }
 
 fn advice(flag: &str) -> &'static str {
-    match flag {
-        "anonymous-auth" => " An --authentication-config can say the same.",
-        "etcd-servers-overrides" => " The objects in those stores do not come along.",
-        _ if flag.starts_with("oidc-") => " An --authentication-config can say the same.",
-        _ => "",
+    if flag == "anonymous-auth" || flag.starts_with("oidc-") {
+        " An --authentication-config can say the same."
+    } else if flag == "etcd-servers-overrides" {
+        " The objects in those stores do not come along."
+    } else {
+        ""
     }
 }
 
-fn controllers(control_plane: &ControlPlane, report: &mut Report) {
+fn check_controllers(control_plane: &ControlPlane, report: &mut Report) {
     let manager = &control_plane.controller_manager;
     let listed = manager.list("controllers");
     let has_all = listed.is_empty() || listed.contains(&"*");
     if !has_all || listed.iter().any(|name| name.starts_with('-')) {
-        // The approver of certificates may be among them.
+        // This counts as a loss, because the approver of certificates may have been off.
         report.loses(
             "controllers",
             "some controllers were off, and all will run.",
@@ -297,13 +312,13 @@ fn no_equivalent(component: &Component, flag: &str) -> String {
     format!("--{flag}={value} of {} has no equivalent.", component.name)
 }
 
+/// Whether a list of words, which spaces separate, has this word.
 fn has(words: &str, word: &str) -> bool {
     words.split(' ').any(|listed| listed == word)
 }
 
-/// Go's spellings.
 fn is_true(value: &str) -> bool {
-    has("1 t T true TRUE True", value)
+    literal::boolean(value) == Some(true)
 }
 
 #[cfg(test)]
@@ -319,8 +334,13 @@ mod tests {
         --service-account-issuer=https://kubernetes.default.svc.cluster.local \
         --service-cluster-ip-range=10.96.0.0/12 --authorization-mode=Node,RBAC";
 
-    /// The settings, and the names of what stops the import.
-    fn translated(api_server: &str, manager: &str, accepted: &[&str]) -> (Value, String) {
+    struct Translated {
+        settings: Value,
+        /// The names of the losses that stop the import, with commas between them.
+        unaccepted: String,
+    }
+
+    fn translated(api_server: &str, manager: &str, accepted: &[&str]) -> Translated {
         let component = |flags: &str| {
             let command: Vec<_> = flags.split(' ').collect();
             let pod = json!({"spec": {"containers": [{"name": "c", "command": command}]}});
@@ -335,17 +355,24 @@ mod tests {
         let accepted: Vec<_> = accepted.iter().map(|name| (*name).to_owned()).collect();
         let mut report = Report::accepting(&accepted);
         let settings = translate(&control_plane, &mut report).unwrap();
-        (settings.flags.into(), report.unaccepted().join(","))
+        Translated {
+            settings: settings.flags.into(),
+            unaccepted: report.unaccepted().join(","),
+        }
     }
 
     #[test]
     fn the_defaults_of_kubeadm_lose_nothing() {
         let manager = "--cluster-cidr=10.244.0.0/16 --controllers=*,bootstrapsigner,tokencleaner";
+
+        let translated = translated("", manager, &[]);
+
         let expected = json!({
             "address": "192.0.2.1", "service-network": "10.96.0.0/12",
             "pod-network": "10.244.0.0/16", "kubelet-insecure-tls": true,
         });
-        assert_eq!(translated("", manager, &[]), (expected, String::new()));
+        assert_eq!(translated.settings, expected);
+        assert_eq!(translated.unaccepted, "");
     }
 
     #[test]
@@ -373,10 +400,14 @@ mod tests {
                 "cluster-signing-duration",
             ),
         ] {
-            assert_eq!(translated(api_server, manager, &[]).1, name);
-            assert_eq!(translated(api_server, manager, &[name]).1, "");
+            assert_eq!(translated(api_server, manager, &[]).unaccepted, name);
+            assert_eq!(translated(api_server, manager, &[name]).unaccepted, "");
         }
-        assert_eq!(translated("--v=2", "--kube-api-qps=9", &[]).1, "");
+    }
+
+    #[test]
+    fn tuning_does_not_stop_the_import() {
+        assert_eq!(translated("--v=2", "--kube-api-qps=9", &[]).unaccepted, "");
     }
 
     #[test]
@@ -384,11 +415,15 @@ mod tests {
         let flags = "--audit-policy-file=/p --audit-log-path=- --audit-log-maxage=3 \
             --service-account-issuer=https://b --api-audiences=x,y --secure-port=443 \
             --kubelet-certificate-authority=/ca";
+
+        let translated = translated(flags, "", &[]);
+
         let expected = json!({
             "address": "192.0.2.1", "api-listen": "0.0.0.0:443", "service-network": "10.96.0.0/12",
             "service-account-issuer": [ISSUER, "https://b"], "api-audiences": ["x", "y"],
             "audit-policy-file": "/p", "audit-log-path": "-", "audit-log-maxage": "3",
         });
-        assert_eq!(translated(flags, "", &[]), (expected, String::new()));
+        assert_eq!(translated.settings, expected);
+        assert_eq!(translated.unaccepted, "");
     }
 }

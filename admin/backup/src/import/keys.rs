@@ -33,7 +33,7 @@ pub(super) struct Keys {
     /// The new server's `pki` folder.
     pub files: file::Keys,
     pub encryption: Option<Configuration>,
-    /// The text of `encryption`, unless servers can manage it as their own keyring.
+    /// The text of `encryption`, if servers cannot manage its keys as their own keyring.
     unmanaged: Option<String>,
     authority: KeyFile,
 }
@@ -45,13 +45,15 @@ struct KeyFile {
 
 impl KeyFile {
     fn read(path: &Path) -> Result<Self> {
+        let text =
+            read_text(path).map_err(|why| anyhow!("cannot read {}: {why}", path.display()))?;
         Ok(Self {
-            text: read_text(path)
-                .map_err(|why| anyhow!("cannot read {}: {why}", path.display()))?,
             path: path.to_owned(),
+            text,
         })
     }
 
+    /// Reads the file that a component's flag names.
     fn of(component: &Component, flag: &str) -> Result<Self> {
         let path = component.file(flag);
         Self::read(&path.with_context(|| format!("{} has no --{flag}", component.name))?)
@@ -77,7 +79,10 @@ impl Keys {
         };
 
         keys.add_authority(&control_plane.controller_manager, report)?;
-        keys.add_names(api_server, settings, report)?;
+        let serving = KeyFile::of(api_server, "tls-cert-file")?;
+        carry_names(&serving, settings)?;
+        keys.check_issuer(&serving, report)?;
+
         keys.add_token_keys(api_server, report)?;
         keys.add_front_proxy(api_server, report)?;
         keys.add_encryption(api_server, report)?;
@@ -88,12 +93,12 @@ impl Keys {
         self.unmanaged.as_deref()
     }
 
-    /// Finds keys that are those of another cluster than the snapshot.
+    /// Checks that the keys and the snapshot are of the same cluster.
     pub(super) fn compare_with(&self, survey: &Survey, report: &mut Report) -> Result<()> {
         let signing = SigningKey::from_pem(&String::from_utf8_lossy(&self.files["sa.key"]))?;
         let public = jwks::Keys::new(&signing.key_set());
         let is_signed = |token: &String| public.verify(token).is_some();
-        // It may be the right one all the same, if the cluster has changed its key since.
+        // This is only a loss, and no error: the cluster may have changed its key since.
         if !survey.tokens.is_empty() && !survey.tokens.iter().any(is_signed) {
             let text = "this key has signed none of the snapshot's tokens. If it is another \
                         cluster's, all tokens will be refused.";
@@ -132,31 +137,13 @@ impl Keys {
         Ok(())
     }
 
-    /// Servers issue their own certificates, for the names of the old one.
-    fn add_names(
-        &self,
-        api_server: &Component,
-        settings: &mut Settings,
-        report: &mut Report,
-    ) -> Result<()> {
-        let serving = KeyFile::of(api_server, "tls-cert-file")?;
+    /// Reports a loss if another CA has issued the old serving certificate.
+    fn check_issuer(&self, serving: &KeyFile, report: &mut Report) -> Result<()> {
         let unreadable = || format!("{} is not a certificate", serving.name());
-        let names = x509::read_first(serving.text.as_bytes(), |certificate| certificate.names);
-        let names = names.with_context(unreadable)?;
-
-        let addresses = names.addresses.iter().map(|it| it.to_canonical());
-        let addresses = addresses.filter(|address| *address != settings.api_address.ip());
-        let dns_names = names.dns_names.iter();
-        let dns_names = dns_names.filter(|name| !STANDARD_NAMES.contains(&name.as_str()));
-        let all: Vec<String> = dns_names
-            .cloned()
-            .chain(addresses.map(|it| it.to_string()))
-            .collect();
-        settings.set("tls-san", all);
-
         let chain = CertificateDer::pem_slice_iter(serving.text.as_bytes());
         let chain: Vec<_> = chain.collect::<Result<_, _>>().with_context(unreadable)?;
         let (leaf, rest) = chain.split_first().with_context(unreadable)?;
+
         let roots = Roots::from_pem(self.authority.text.as_bytes())?;
         if let Err(error) = roots.verify(leaf, rest, Purpose::Server, UnixTime::now()) {
             let text = format!(
@@ -169,34 +156,41 @@ impl Keys {
         Ok(())
     }
 
+    /// Takes the key that signs tokens, and the further keys that verify them. A server keeps only
+    /// private keys, so a public key alone is lost.
     fn add_token_keys(&mut self, api_server: &Component, report: &mut Report) -> Result<()> {
         const FLAG: &str = "service-account-key-file";
         let bare = |block: &str| block.split_whitespace().collect::<String>();
 
         let signing = KeyFile::of(api_server, "service-account-signing-key-file")?;
-        let own =
+        let public_pem =
             pem::public_token_keys(&signing.text).with_context(|| signing.name().to_string())?;
-        let own: Vec<String> = pem::blocks(&own).iter().map(|block| bare(block)).collect();
+        let own: Vec<String> = pem::blocks(&public_pem)
+            .iter()
+            .map(|block| bare(block))
+            .collect();
 
         let mut private = pem::blocks(&signing.text).concat();
         let mut is_verified = false;
         for path in api_server.list(FLAG) {
             let file = KeyFile::read(&api_server.locate(path))?;
             for block in pem::blocks(&file.text) {
+                // The block is a private key exactly if a public key can be derived from it.
                 let derived = pem::public_token_keys(&block).ok();
                 let public = bare(derived.as_ref().unwrap_or(&block));
-                is_verified |= public == own[0];
+                is_verified |= own.first() == Some(&public);
+                if own.contains(&public) {
+                    continue;
+                }
 
-                match derived {
-                    _ if own.contains(&public) => {}
-                    Some(_) => private += &block,
-                    None => report.loses(
-                        FLAG,
-                        format!(
-                            "{} has a key without its private half. Its tokens will be refused.",
-                            file.name()
-                        ),
-                    ),
+                if derived.is_some() {
+                    private += &block;
+                } else {
+                    let text = format!(
+                        "{} has a key without its private half. Its tokens will be refused.",
+                        file.name()
+                    );
+                    report.loses(FLAG, text);
                 }
             }
         }
@@ -280,4 +274,27 @@ impl Keys {
         }
         Ok(())
     }
+}
+
+/// Servers issue their own serving certificates. This gives them the names of the old certificate,
+/// except for the names that they have anyway.
+fn carry_names(serving: &KeyFile, settings: &mut Settings) -> Result<()> {
+    let names = x509::read_first(serving.text.as_bytes(), |certificate| certificate.names)
+        .with_context(|| format!("{} is not a certificate", serving.name()))?;
+
+    let dns_names = names
+        .dns_names
+        .iter()
+        .filter(|name| !STANDARD_NAMES.contains(&name.as_str()))
+        .cloned();
+    let addresses = names
+        .addresses
+        .iter()
+        .map(|address| address.to_canonical())
+        .filter(|address| *address != settings.api_address.ip())
+        .map(|address| address.to_string());
+
+    let all: Vec<String> = dns_names.chain(addresses).collect();
+    settings.set("tls-san", all);
+    Ok(())
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_encodings::{text, yaml};
 
@@ -17,16 +17,23 @@ pub(super) struct ControlPlane {
     pub scheduler: Component,
 }
 
+/// One program of the control plane, as its static pod runs it.
 #[derive(Debug, Default)]
 pub(super) struct Component {
     pub name: &'static str,
     pub image: String,
     /// The values of each flag, in the order in which they are given.
     pub flags: BTreeMap<String, Vec<String>>,
-    /// Paths in the container, and where they are on this machine.
-    mounts: Vec<(PathBuf, PathBuf)>,
-    /// Stands in for [`DIRECTORY`].
+    mounts: Vec<Mount>,
+    /// The directory that stands in for [`DIRECTORY`], which may be a copy.
     directory: PathBuf,
+}
+
+/// A `hostPath` volume of the container.
+#[derive(Debug)]
+struct Mount {
+    in_container: PathBuf,
+    on_host: PathBuf,
 }
 
 impl ControlPlane {
@@ -34,15 +41,7 @@ impl ControlPlane {
         let directory = std::path::absolute(directory)?;
         let read = |name: &'static str| {
             let file = manifests.join(format!("{name}.yaml"));
-            let text = std::fs::read(&file)
-                .and_then(text::decode)
-                .map_err(|error| {
-                    let advice = match error.kind() {
-                        ErrorKind::NotFound => ". If you have moved it, pass --manifests",
-                        _ => "",
-                    };
-                    anyhow::anyhow!("cannot read {}: {error}{advice}", file.display())
-                })?;
+            let text = read_manifest(&file)?;
             Component::parse(name, &text, &directory).with_context(|| file.display().to_string())
         };
 
@@ -52,6 +51,16 @@ impl ControlPlane {
             scheduler: read("kube-scheduler")?,
         })
     }
+}
+
+fn read_manifest(file: &Path) -> Result<String> {
+    std::fs::read(file).and_then(text::decode).map_err(|error| {
+        let advice = match error.kind() {
+            ErrorKind::NotFound => ". If you have moved it, pass --manifests",
+            _ => "",
+        };
+        anyhow!("cannot read {}: {error}{advice}", file.display())
+    })
 }
 
 impl Component {
@@ -65,9 +74,11 @@ impl Component {
         let mounts = container.volume_mounts.into_iter().flatten();
         let mounts = mounts.filter_map(|mount| {
             let volume = volumes.iter().find(|volume| volume.name == mount.name)?;
-            let host = Path::new(&volume.host_path.as_ref()?.path);
-            let host = join(host, Path::new(&mount.sub_path.unwrap_or_default()));
-            Some((mount.mount_path.into(), host))
+            let root = Path::new(&volume.host_path.as_ref()?.path);
+            Some(Mount {
+                in_container: mount.mount_path.into(),
+                on_host: join(root, Path::new(&mount.sub_path.unwrap_or_default())),
+            })
         });
 
         let words = container
@@ -84,31 +95,36 @@ impl Component {
         })
     }
 
-    /// As in pflag, the last value counts.
+    /// Returns a flag's value, unless it is empty. As in pflag, the last value counts.
     pub(super) fn flag(&self, name: &str) -> Option<&str> {
         let value = self.flags.get(name)?.last()?;
         Some(value.as_str()).filter(|value| !value.is_empty())
     }
 
-    /// The items of a flag that may be repeated, and may have commas.
+    /// Returns the items of a flag that may be repeated, and may have commas.
     pub(super) fn list(&self, name: &str) -> Vec<&str> {
         let values = self.flags.get(name).into_iter().flatten();
         let items = values.flat_map(|value| value.split(',')).map(str::trim);
         items.filter(|item| !item.is_empty()).collect()
     }
 
-    /// The file that a flag names, on this machine.
+    /// Returns where this machine has the file that a flag names.
     pub(super) fn file(&self, name: &str) -> Option<PathBuf> {
         self.flag(name).map(|path| self.locate(path))
     }
 
+    /// Returns where this machine has a path of the container. The innermost mount counts.
     pub(super) fn locate(&self, path: &str) -> PathBuf {
         let path = Path::new(path);
-        let mounted = self.mounts.iter().filter_map(|(inside, host)| {
-            let rest = path.strip_prefix(inside).ok()?;
-            Some((inside.components().count(), join(host, rest)))
-        });
-        let host = mounted.max().map_or(path.to_owned(), |(_, host)| host);
+        let innermost = self
+            .mounts
+            .iter()
+            .filter_map(|mount| Some((mount, path.strip_prefix(&mount.in_container).ok()?)))
+            .min_by_key(|(_, rest)| rest.components().count());
+        let host = match innermost {
+            Some((mount, rest)) => join(&mount.on_host, rest),
+            None => path.to_owned(),
+        };
 
         match host.strip_prefix(DIRECTORY) {
             Ok(rest) => join(&self.directory, rest),
@@ -117,7 +133,7 @@ impl Component {
     }
 }
 
-/// `Path::join` would end the name of a mounted file with a slash.
+/// Joins two paths. With an empty `rest`, `Path::join` would end a file's name with a slash.
 fn join(base: &Path, rest: &Path) -> PathBuf {
     base.components().chain(rest.components()).collect()
 }

@@ -24,8 +24,8 @@ const INTERNAL: [&str; 4] = ["health", "masterleases", "peerserverleases", "rang
 /// kube-apiserver's bookkeeping outside its prefix, and what a Kontiki cluster may have left there.
 const INTERNAL_OUTSIDE: [&str; 2] = ["compact_rev_key", "/kontiki/"];
 
-/// Former versions whose fields have the same names and numbers as in the served one, for all of
-/// their resources or for the one that follows.
+/// Former versions whose fields have the same names and numbers as in the served version. That
+/// holds for the resource beside the version, or else for all of its resources.
 const SAME_LAYOUT: [(&str, Option<&str>); 11] = [
     ("admissionregistration.k8s.io/v1alpha1", None),
     ("admissionregistration.k8s.io/v1beta1", None),
@@ -50,8 +50,11 @@ pub(super) struct Converter {
 
 /// What a key of the old store holds.
 pub(super) enum Entry {
+    /// An object, as a server stores it.
     Object(Resource, Value),
+    /// An object that cannot be converted, and a text with its key and the reason.
     Unreadable(Resource, String),
+    /// Bookkeeping of the old control plane, which is dropped.
     Internal,
     /// Another program's data, which stays as it is.
     Foreign,
@@ -112,6 +115,8 @@ impl Converter {
         }
     }
 
+    /// Tells what a key of the old store holds, and converts it if it is an object.
+    ///
     /// # Errors
     /// If the value cannot be decrypted.
     pub(super) fn read(&self, kv: &KeyValue) -> Result<Entry> {
@@ -222,34 +227,42 @@ fn json(plain: &[u8]) -> Result<Value, Unconvertible> {
     object.ok_or(Unconvertible::NotJson)
 }
 
-fn built_in(kind: &Kind, plain: &[u8]) -> Result<Value, Unconvertible> {
+/// Decodes an object of a built-in kind, as the version that is served.
+fn decode(kind: &Kind, plain: &[u8]) -> Result<Value, Unconvertible> {
     let served = kind.api_version();
-    let ensure_same_layout = |version: &str| {
-        let fits = |(former, only): &(&str, Option<&str>)| {
-            *former == version && only.is_none_or(|only| only == kind.resource)
-        };
-        if version == served || SAME_LAYOUT.iter().any(fits) {
-            Ok(())
-        } else {
-            Err(Unconvertible::FormerVersion(version.to_owned()))
-        }
-    };
 
-    let mut object = if plain.starts_with(PROTOBUF_MAGIC) {
+    if plain.starts_with(PROTOBUF_MAGIC) {
         let version =
             protobuf::api_version(plain).map_err(|error| Unconvertible::Protobuf(error.message))?;
-        ensure_same_layout(version)?;
-        protobuf::decode_as(plain, &served)
-            .map_err(|error| Unconvertible::Protobuf(error.message))?
+        ensure_same_layout(kind, version)?;
+        return protobuf::decode_as(plain, &served)
+            .map_err(|error| Unconvertible::Protobuf(error.message));
+    }
+
+    let mut object = json(plain)?;
+    match object["apiVersion"].as_str().unwrap_or_default() {
+        definitions::STORED_VERSION => definitions::to_v1(&mut object),
+        version => ensure_same_layout(kind, version)?,
+    }
+    object["apiVersion"] = served.into();
+    Ok(object)
+}
+
+fn ensure_same_layout(kind: &Kind, version: &str) -> Result<(), Unconvertible> {
+    let is_listed = SAME_LAYOUT.iter().any(|(former, only)| {
+        *former == version && only.is_none_or(|resource| resource == kind.resource)
+    });
+
+    if is_listed || version == kind.api_version() {
+        Ok(())
     } else {
-        let mut object = json(plain)?;
-        match object["apiVersion"].as_str().unwrap_or_default() {
-            definitions::STORED_VERSION => definitions::to_v1(&mut object),
-            version => ensure_same_layout(version)?,
-        }
-        object["apiVersion"] = served.into();
-        object
-    };
+        Err(Unconvertible::FormerVersion(version.to_owned()))
+    }
+}
+
+/// Converts a stored object of a built-in kind into the form in which a server stores it.
+fn built_in(kind: &Kind, plain: &[u8]) -> Result<Value, Unconvertible> {
+    let mut object = decode(kind, plain)?;
 
     if object["kind"] != kind.kind {
         return Err(Unconvertible::OtherKind {
@@ -260,7 +273,7 @@ fn built_in(kind: &Kind, plain: &[u8]) -> Result<Value, Unconvertible> {
         .map_err(|path| Unconvertible::WrongType { path })?;
     kind.strategy.default(&mut object);
 
-    // A server stores objects in this form, and then serves them without parsing.
+    // A server relies on this form of the metadata to serve an object without parsing it.
     if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
         metadata.remove("resourceVersion");
         metadata.sort_keys();

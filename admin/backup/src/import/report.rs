@@ -8,8 +8,9 @@ use kontiki_rules::text::escaped;
 
 #[derive(Debug, Default)]
 pub(super) struct Report {
+    /// The names that the operator has passed to `--accept`.
     accepted: BTreeSet<String>,
-    /// The objects that carry over, by resource.
+    /// The number of objects that carry over, by resource.
     pub objects: BTreeMap<String, usize>,
     /// The keys that carry over.
     pub keys: Vec<String>,
@@ -17,7 +18,7 @@ pub(super) struct Report {
     pub disabled: Vec<String>,
     differences: Vec<String>,
     warnings: Vec<String>,
-    /// What stops the import until it is accepted, by its name.
+    /// The text of each loss, by the name with which the operator accepts it.
     losses: BTreeMap<String, String>,
 }
 
@@ -30,7 +31,7 @@ impl Report {
         }
     }
 
-    /// Something that will work otherwise, but neither loses data nor weakens security.
+    /// Notes something that will work differently, but neither loses data nor weakens security.
     pub(super) fn differs(&mut self, text: impl Into<String>) {
         self.differences.push(text.into());
     }
@@ -39,6 +40,7 @@ impl Report {
         self.warnings.push(text);
     }
 
+    /// Notes a loss of data or security, which stops the import until `name` is accepted.
     pub(super) fn loses(&mut self, name: &str, text: impl Into<String>) {
         self.losses.insert(name.to_owned(), text.into());
     }
@@ -52,49 +54,59 @@ impl Report {
         names.filter(|name| !self.is_accepted(name)).collect()
     }
 
-    /// `settings` is the text of the file `config`.
+    /// Returns the whole report. `settings` is the text for the file `config`.
     pub(super) fn text(&self, settings: &str, config: &Path) -> String {
-        let objects = self.objects.iter();
-        let objects = objects.map(|(resource, count)| format!("{count:7}  {resource}"));
-        let all: usize = self.objects.values().sum();
+        let total: usize = self.objects.values().sum();
+        let counts = self
+            .objects
+            .iter()
+            .map(|(resource, count)| format!("{count:7}  {resource}"));
+        let needless = self
+            .accepted
+            .iter()
+            .filter(|name| !self.losses.contains_key(*name))
+            .map(|name| format!("--accept {name} names nothing in this report."));
 
-        let losses = |is_accepted: bool| {
-            let losses = self.losses.iter();
-            let losses = losses.filter(|(name, _)| self.is_accepted(name) == is_accepted);
-            losses
-                .map(|(name, text)| format!("{name}: {text}"))
-                .collect()
-        };
-        let needless = self.accepted.iter();
-        let needless = needless.filter(|name| !self.losses.contains_key(*name));
-        let needless =
-            needless.map(|name| format!("--accept {name} names nothing in this report."));
-
-        let sections: [(&str, Vec<String>); 8] = [
-            (&format!("{all} objects carry over"), objects.collect()),
-            ("These keys carry over", self.keys.clone()),
-            (
+        [
+            section(&format!("{total} objects carry over"), counts),
+            section("These keys carry over", &self.keys),
+            section(
                 &format!("Settings for {}", config.display()),
-                settings.lines().map(str::to_owned).collect(),
+                settings.lines(),
             ),
-            ("Built-in parts that start disabled", self.disabled.clone()),
-            ("What changes", self.differences.clone()),
-            ("Lost, as you have accepted", losses(true)),
-            (
-                "WARNING",
-                self.warnings.iter().cloned().chain(needless).collect(),
+            section("Built-in parts that start disabled", &self.disabled),
+            section("What changes", &self.differences),
+            section(
+                "Lost, as you have accepted",
+                self.loss_lines(|name| self.is_accepted(name)),
             ),
-            ("WOULD BE LOST", losses(false)),
-        ];
-
-        let mut text = String::new();
-        for (title, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
-            let _ = writeln!(text, "{title}:");
-            for line in lines {
-                let _ = writeln!(text, "  {}", escaped(line));
-            }
-            text.push('\n');
-        }
-        text
+            section("WARNING", self.warnings.iter().cloned().chain(needless)),
+            section(
+                "WOULD BE LOST",
+                self.loss_lines(|name| !self.is_accepted(name)),
+            ),
+        ]
+        .concat()
     }
+
+    fn loss_lines(&self, is_shown: impl Fn(&str) -> bool) -> Vec<String> {
+        self.losses
+            .iter()
+            .filter(|(name, _)| is_shown(name))
+            .map(|(name, text)| format!("{name}: {text}"))
+            .collect()
+    }
+}
+
+/// Returns the indented lines under their title, or nothing if there are no lines.
+fn section(title: &str, lines: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let mut body = String::new();
+    for line in lines {
+        let _ = writeln!(body, "  {}", escaped(line.as_ref()));
+    }
+
+    if body.is_empty() {
+        return String::new();
+    }
+    format!("{title}:\n{body}\n")
 }

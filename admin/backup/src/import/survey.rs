@@ -7,9 +7,10 @@ use anyhow::{Result, ensure};
 use kontiki_auth::join_token;
 use kontiki_control::cluster_settings::DISABLE;
 use kontiki_encodings::bytes;
-use kontiki_kinds::catalog::json_fields::{meta, text};
+use kontiki_kinds::catalog::json_fields::text;
 use kontiki_rules::GIT_VERSION;
 use kontiki_rules::parts::Part;
+use kontiki_schema::typed::{self, core_v1};
 use kontiki_store::bolt::rewrite::LiveKeys;
 use serde_json::Value;
 
@@ -22,27 +23,37 @@ use crate::Progress;
 
 /// How many releases of Kubernetes are supported, up to the one that Kontiki serves.
 const RELEASES: u32 = 4;
-/// kubeadm's group of join tokens, and the binding that approves their nodes.
+/// kubeadm puts its join tokens into this group.
 const JOIN_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
+/// This ClusterRoleBinding approves the nodes of [`JOIN_GROUP`].
 const JOIN_APPROVAL: &str = "kubeadm:node-autoapprove-bootstrap";
 
 #[derive(Debug, Default)]
 pub(super) struct Survey {
+    /// The number of readable objects, by resource.
     objects: BTreeMap<String, usize>,
-    /// How many of a resource, and what is wrong with the first.
-    unreadable: BTreeMap<String, (usize, String)>,
+    unreadable: BTreeMap<String, Unreadable>,
     foreign_keys: usize,
-    /// Each part that meets an add-on, and the first object that shows it.
+    /// Each built-in part that would compete with an add-on, and the first object of that add-on.
     competing: BTreeMap<Part, String>,
     /// The CAs that pods trust.
     pub root_ca: Option<String>,
     /// The tokens in Secrets of ServiceAccounts.
     pub tokens: Vec<String>,
-    /// The minor version of the newest kubelet. None is newer than its API server.
+    /// The minor version of the newest kubelet. A kubelet is never newer than its API server.
     kubelet_release: Option<u32>,
     /// The Secrets of bootstrap tokens, and whether each is in [`JOIN_GROUP`].
     bootstrap_tokens: BTreeMap<String, bool>,
+    /// Whether [`JOIN_APPROVAL`] exists.
     approves_joins: bool,
+}
+
+/// The objects of one resource that cannot be converted.
+#[derive(Debug)]
+struct Unreadable {
+    count: usize,
+    /// The key of the first object, and what is wrong with it.
+    first: String,
 }
 
 impl Survey {
@@ -54,13 +65,7 @@ impl Survey {
         live.for_each::<anyhow::Error>(&mut |kv| {
             match converter.read(&kv)? {
                 Entry::Object(resource, object) => survey.add(&resource, &object),
-                Entry::Unreadable(resource, why) => {
-                    survey
-                        .unreadable
-                        .entry(resource.name())
-                        .or_insert((0, why))
-                        .0 += 1;
-                }
+                Entry::Unreadable(resource, why) => survey.add_unreadable(&resource, why),
                 Entry::Foreign => survey.foreign_keys += 1,
                 Entry::Internal => {}
             }
@@ -85,35 +90,64 @@ impl Survey {
             return;
         }
 
-        let name = meta(object, "name");
+        let metadata = typed::metadata(object);
+        let name = metadata.name();
         for part in add_ons::competing(&resource.plural, object) {
             let sign = || format!("the {} {name}", text(object, "/kind"));
             self.competing.entry(*part).or_insert_with(sign);
         }
 
-        match (resource.plural.as_str(), meta(object, "namespace"), name) {
+        match (resource.plural.as_str(), metadata.namespace(), name) {
             ("configmaps", "kube-system", "kube-root-ca.crt") => {
-                self.root_ca = Some(text(object, "/data/ca.crt").to_owned());
+                let certificates = core_v1::ConfigMap::of(object).data().get("ca.crt");
+                self.root_ca = Some(certificates.unwrap_or_default().to_owned());
             }
-            ("secrets", join_token::NAMESPACE, _) if object["type"] == join_token::SECRET_TYPE => {
-                let groups = bytes::decode(text(object, "/data/auth-extra-groups"));
-                let is_for_nodes = groups.is_ok_and(|groups| groups == JOIN_GROUP.as_bytes());
-                self.bootstrap_tokens.insert(name.to_owned(), is_for_nodes);
-            }
-            ("secrets", ..) if object["type"] == "kubernetes.io/service-account-token" => {
-                let token = bytes::decode(text(object, "/data/token")).unwrap_or_default();
-                self.tokens
-                    .extend(String::from_utf8(token).ok().filter(|it| !it.is_empty()));
-            }
+            ("secrets", ..) => self.add_secret(core_v1::Secret::of(object)),
             ("clusterrolebindings", _, JOIN_APPROVAL) => self.approves_joins = true,
             ("nodes", ..) => {
-                let version = text(object, "/status/nodeInfo/kubeletVersion");
-                self.kubelet_release = self.kubelet_release.max(minor(version));
+                let info = core_v1::Node::of(object).status().node_info();
+                self.kubelet_release = self.kubelet_release.max(minor(info.kubelet_version()));
             }
             _ => {}
         }
     }
 
+    fn add_secret(&mut self, secret: core_v1::Secret<'_>) {
+        let metadata = secret.metadata();
+        let value = |key: &str| {
+            let encoded = secret.data().get(key).unwrap_or_default();
+            bytes::decode(encoded).unwrap_or_default()
+        };
+
+        match secret.type_() {
+            join_token::SECRET_TYPE if metadata.namespace() == join_token::NAMESPACE => {
+                let is_for_nodes = value("auth-extra-groups") == JOIN_GROUP.as_bytes();
+                let name = metadata.name().to_owned();
+                self.bootstrap_tokens.insert(name, is_for_nodes);
+            }
+            "kubernetes.io/service-account-token" => {
+                let token = String::from_utf8(value("token")).ok();
+                self.tokens.extend(token.filter(|token| !token.is_empty()));
+            }
+            _ => {}
+        }
+    }
+
+    fn add_unreadable(&mut self, resource: &Resource, why: String) {
+        let unreadable = self
+            .unreadable
+            .entry(resource.name())
+            .or_insert(Unreadable {
+                count: 0,
+                first: why,
+            });
+        unreadable.count += 1;
+    }
+
+    /// Adds the findings to the report, and disables the parts that would compete with add-ons.
+    ///
+    /// # Errors
+    /// If the cluster runs a newer Kubernetes than this release serves.
     pub(super) fn conclude(
         self,
         control_plane: &ControlPlane,
@@ -124,7 +158,7 @@ impl Survey {
         self.check_tokens(report);
         report.objects = self.objects;
 
-        for (resource, (count, first)) in self.unreadable {
+        for (resource, Unreadable { count, first }) in self.unreadable {
             report.loses(
                 &resource,
                 format!("{count} cannot be read, such as {first}."),
@@ -147,12 +181,15 @@ impl Survey {
         Ok(())
     }
 
-    /// Any bootstrap token admits an agent, whatever RBAC says about its requests for certificates.
+    /// Reports a token that would gain the right to admit nodes. Any bootstrap token admits an
+    /// agent, whatever RBAC says about its requests for certificates.
     fn check_tokens(&self, report: &mut Report) {
-        let tokens = self.bootstrap_tokens.iter();
-        let mut gaining =
-            tokens.filter(|(_, is_for_nodes)| !(**is_for_nodes && self.approves_joins));
-        if let Some((name, _)) = gaining.next() {
+        let gaining = self.bootstrap_tokens.iter().find(|&(_, &is_for_nodes)| {
+            let admits_already = is_for_nodes && self.approves_joins;
+            !admits_already
+        });
+
+        if let Some((name, _)) = gaining {
             let text = format!(
                 "tokens such as kube-system/{name} will admit nodes without approval. Delete them first."
             );
@@ -160,7 +197,7 @@ impl Survey {
         }
     }
 
-    /// Fields of a newer release would be dropped without a trace.
+    /// Refuses a newer release of Kubernetes, whose new fields would be dropped without a trace.
     fn check_release(&self, image: &str, report: &mut Report) -> Result<()> {
         let newest = minor(GIT_VERSION).expect("it is a version");
         let oldest = newest + 1 - RELEASES;
@@ -186,7 +223,7 @@ impl Survey {
     }
 }
 
-/// 34 for `v1.34.2`.
+/// Returns the minor version, such as 34 for `v1.34.2`.
 fn minor(version: &str) -> Option<u32> {
     let rest = version.trim_start_matches('v').strip_prefix("1.")?;
     let mut numbers = rest.split(|character: char| !character.is_ascii_digit());
