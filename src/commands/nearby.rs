@@ -14,11 +14,12 @@ pub fn dev_kubeconfig(name: Option<&str>) -> Result<PathBuf> {
     Ok(dev::describe(name)?.kubeconfig)
 }
 
-/// The stores that `choice` can mean, in the order of `kontiki status`.
+/// Returns the stores that `choice` can mean, in the order in which `kontiki status` tries them.
 pub fn stores(choice: &Choice, access: &Access) -> Result<Vec<Store>> {
     if let Some(dir) = &choice.data_dir {
         return Ok(vec![in_dir(dir, access)?]);
     }
+
     let variable = std::env::var(dev::VARIABLE)
         .ok()
         .filter(|name| !name.is_empty());
@@ -53,6 +54,7 @@ fn of_server(server: &local::Server, access: &Access) -> Result<Store> {
     })
 }
 
+/// Returns the development cluster of kubectl's current context, if the context is of one.
 fn dev_of_kubectl() -> Option<dev::Ready> {
     let context = KubeconfigSource::default().read().ok()?.current_context?;
     dev::describe_context(&context)

@@ -1,4 +1,4 @@
-//! Returns the pages of the program that only its start has needed.
+//! Gives back to the kernel the pages of the program that only its start has needed.
 //!
 //! The start runs most of the code once, and an idle process little of it again. The pages stay in
 //! the page cache, so their next use costs a minor fault.
@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-/// By then, the caches are filled and the cluster's own objects are checked.
+/// After this time, the caches are filled and the cluster's own objects are checked.
 const START: Duration = Duration::from_secs(10);
 
 pub async fn unmap_after_start() {
@@ -33,7 +33,8 @@ fn unmap() -> std::io::Result<()> {
     Ok(())
 }
 
-/// The read-only mappings of `file` without private pages. Relocations and breakpoints make those.
+/// Returns the read-only mappings of `file` that have no private pages. Relocations and breakpoints
+/// make pages private, and unmapping would undo them.
 fn unchanged_mappings(smaps: &str, file: &Path) -> Vec<Range<usize>> {
     let suffix = format!(" {}", file.display());
     let mut found = Vec::new();

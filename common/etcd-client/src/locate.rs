@@ -1,5 +1,5 @@
 //! Finds the store that a command means: the one that its flags or `ETCDCTL_ENDPOINTS` name, or
-//! else the first one on this machine that answers.
+//! else the first store on this machine that answers.
 //!
 //! Only the program knows its servers and development clusters, so it supplies them as [`Nearby`].
 
@@ -15,7 +15,7 @@ use crate::connection;
 use crate::tls_probe::is_listening;
 
 const ENDPOINTS_VARIABLE: &str = "ETCDCTL_ENDPOINTS";
-/// Where etcdctl looks.
+/// etcdctl uses this address unless it is given another.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:2379";
 
 /// The flags that choose a store.
@@ -50,14 +50,14 @@ pub struct Store {
 pub enum Source {
     Flag,
     Environment,
-    /// Nothing says that a store is there.
+    /// The store is only guessed to be at etcd's default address.
     DefaultPort,
     /// The store was found. The text describes it, as in "the server in DIR".
     Found(String),
 }
 
 impl Choice {
-    /// The store that the user has named by its URLs.
+    /// Returns the store that the user has named by its URLs.
     pub fn named(&self, access: &Access) -> Option<Store> {
         if let Some(urls) = &self.endpoints {
             return Some(Store::at(urls, access, Source::Flag));
@@ -70,7 +70,7 @@ impl Choice {
         (!urls.is_empty()).then(|| Store::at(&urls, access, Source::Environment))
     }
 
-    /// `None` if this machine shows no sign of a store.
+    /// Returns the first store that answers, or `None` if this machine shows no sign of a store.
     ///
     /// # Errors
     /// When there are stores and none answers. The error says what to do.
@@ -93,10 +93,10 @@ impl Choice {
         first_error.map_or(Ok(None), Err)
     }
 
-    /// [`Choice::find`] for a command that cannot do without a store.
+    /// Finds the store for a command that cannot do without it.
     ///
     /// # Errors
-    /// Also when there is none.
+    /// As [`Choice::find`], and also when there is no store.
     pub async fn require(&self, access: &Access, nearby: Nearby<'_>) -> Result<Store> {
         match self.find(access, nearby).await? {
             Some(store) => Ok(store),
@@ -124,6 +124,8 @@ impl Store {
         Self::at(&url, access, Source::DefaultPort)
     }
 
+    /// Checks that the store can be reached.
+    ///
     /// # Errors
     /// When no endpoint answers. The error says what to do.
     pub async fn check(&self) -> Result<()> {

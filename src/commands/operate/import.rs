@@ -68,7 +68,7 @@ impl Arguments {
         } else {
             self.confirm.ask(&plan.to_string())?;
         }
-        // Also without a write, it fails if the source has not listed a kind.
+        // Even an empty plan is applied, because that fails if the source has not listed a kind.
         plan.apply().await
     }
 }

@@ -2,79 +2,80 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use anyhow::{Context, Result, ensure};
-use kontiki_admin::api::{self, Failure};
-use kontiki_schema::typed::{core_v1, rbac_v1};
-use kube::Client;
-use serde_json::{Value, json};
+use anyhow::{Context, Result, bail, ensure};
+use k8s_openapi::api::rbac::v1::{RoleBinding, RoleRef, Subject};
+use kontiki_admin::api;
+use kontiki_schema::typed::core_v1;
+use kube::api::ObjectMeta;
+use kube::{Client, ResourceExt as _};
+use serde_json::Value;
+
+use crate::commands::inspect::status::volumes::list;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 pub struct Grant<'a> {
     pub user: &'a str,
     pub namespace: &'a str,
-    /// A ClusterRole.
+    /// The name of a ClusterRole.
     pub role: &'a str,
 }
 
 impl Grant<'_> {
-    /// Returns the name of the RoleBinding, which may have existed before.
+    /// Creates the RoleBinding unless an equal binding exists, and returns its name.
     pub async fn bind(&self, client: &Client) -> Result<String> {
-        let Self {
-            user,
-            namespace,
-            role,
-        } = self;
-        // The API accepts a binding to a role that does not exist.
-        require(client, "v1/namespaces", "namespace", namespace).await?;
-        require(
-            client,
-            &format!("{RBAC}/v1/clusterroles"),
-            "ClusterRole",
-            role,
-        )
-        .await?;
+        require(client, "v1/namespaces", "namespace", self.namespace).await?;
+        // The API would accept a binding to a role that does not exist.
+        let roles = format!("{RBAC}/v1/clusterroles");
+        require(client, &roles, "ClusterRole", self.role).await?;
 
-        let path = api::collection_path(&format!("{RBAC}/v1/rolebindings"), namespace);
-        let role_ref = json!({"apiGroup": RBAC, "kind": "ClusterRole", "name": role});
-        let subjects = json!([{"apiGroup": RBAC, "kind": "User", "name": user}]);
+        let wanted = self.binding();
+        let collection = format!("{RBAC}/v1/rolebindings");
+        let bindings: Vec<RoleBinding> = list(client, &collection, self.namespace).await?;
+        let existing = bindings
+            .iter()
+            .find(|it| it.role_ref == wanted.role_ref && it.subjects == wanted.subjects);
+        if let Some(existing) = existing {
+            return Ok(existing.name_any());
+        }
 
-        let list: Value = api::get(client, &path).await?;
-        let mut bindings = list["items"].as_array().into_iter().flatten();
-        let binding = match bindings
-            .find(|it| it["roleRef"] == role_ref && it["subjects"] == subjects)
-        {
-            Some(existing) => existing.clone(),
-            None => {
-                let name = format!("{user}-{role}-").replace(['/', '%'], "-");
-                let binding = json!({
-                    "apiVersion": format!("{RBAC}/v1"), "kind": "RoleBinding",
-                    "metadata": {"generateName": name}, "roleRef": role_ref, "subjects": subjects,
-                });
-                api::post(client, &path, &binding).await?
-            }
-        };
-        Ok(rbac_v1::RoleBinding::of(&binding)
-            .metadata()
-            .name()
-            .to_owned())
+        let path = api::collection_path(&collection, self.namespace);
+        let created: RoleBinding = api::post(client, &path, &wanted).await?;
+        Ok(created.name_any())
+    }
+
+    fn binding(&self) -> RoleBinding {
+        let prefix = format!("{}-{}-", self.user, self.role).replace(['/', '%'], "-");
+        RoleBinding {
+            metadata: ObjectMeta {
+                generate_name: Some(prefix),
+                ..ObjectMeta::default()
+            },
+            role_ref: RoleRef {
+                api_group: Some(RBAC.to_owned()),
+                kind: "ClusterRole".to_owned(),
+                name: self.role.to_owned(),
+            },
+            subjects: Some(vec![Subject {
+                api_group: Some(RBAC.to_owned()),
+                kind: "User".to_owned(),
+                name: self.user.to_owned(),
+                namespace: None,
+            }]),
+        }
     }
 }
 
+/// Fails unless a cluster-wide object exists.
 async fn require(client: &Client, collection: &str, kind: &str, name: &str) -> Result<()> {
-    let found = api::get::<Value>(client, &api::object_path(collection, "", name)).await;
-    let is_absent = matches!(
-        found,
-        Err(Failure {
-            code: Some(404),
-            ..
-        })
-    );
-    ensure!(!is_absent, "the {kind} {name} does not exist");
-    Ok(found.map(drop)?)
+    match api::get::<Value>(client, &api::object_path(collection, "", name)).await {
+        Ok(_) => Ok(()),
+        Err(failure) if failure.code == Some(404) => bail!("the {kind} {name} does not exist"),
+        Err(failure) => Err(failure.into()),
+    }
 }
 
-/// The URLs that the servers advertise to other machines.
+/// Returns the URLs that the servers advertise to other machines.
 pub async fn advertised_servers(client: &Client) -> Result<Vec<String>> {
     let path = api::object_path("v1/endpoints", "default", "kubernetes");
     let endpoints: Value = api::get(client, &path)
@@ -94,6 +95,7 @@ pub async fn advertised_servers(client: &Client) -> Result<Vec<String>> {
         let sockets = addresses.filter_map(|address| Some(SocketAddr::new(address, port?)));
         urls.extend(sockets.map(|socket| format!("https://{socket}")));
     }
+
     ensure!(
         !urls.is_empty(),
         "no server advertises an address: name them with --servers"

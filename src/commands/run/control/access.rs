@@ -37,7 +37,7 @@ pub struct Settings {
 type List<T> = Vec<T>;
 
 impl Settings {
-    /// Sets all but the audit log.
+    /// Puts these settings into `config`, except for the audit log.
     pub fn configure(&self, config: &mut ControlConfig) {
         let authentication = self.authentication_config.clone().unwrap_or_default();
         config.providers = authentication.providers;
@@ -54,13 +54,13 @@ impl Settings {
             .unwrap_or_default();
     }
 
-    /// `None` if auditing is off.
+    /// Returns `None` if auditing is off.
     pub fn open_audit_log(&self) -> Result<Option<AuditLog>> {
         self.audit.open()
     }
 }
 
-/// Paths in the file are relative to its directory.
+/// Reads an AdmissionConfiguration. Paths in the file are relative to its directory.
 fn admission_configuration(path: &str) -> Result<AdmissionConfiguration, String> {
     let directory = Path::new(path).parent().unwrap_or(Path::new(""));
     AdmissionConfiguration::read(&read_text(Path::new(path))?, |other| {

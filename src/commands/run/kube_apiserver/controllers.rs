@@ -26,7 +26,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The control plane then runs them itself.
+    /// Whether all controllers are chosen. The control plane then runs them itself.
     pub fn includes_all(&self) -> bool {
         self.controllers == [ALL]
     }
@@ -70,6 +70,7 @@ impl Settings {
         .await;
     }
 
+    /// Returns the controllers that run beside the control plane, and not as part of it.
     fn named(&self) -> &[String] {
         if self.includes_all() {
             &[]
