@@ -97,9 +97,9 @@ pub(super) async fn play(
     let leader = server.leader().await?;
     let members = server.members();
     let faults: Vec<_> = episode
-        .faults
+        .strikes
         .iter()
-        .map(|(fault, rank)| (*fault, (leader + rank) % members))
+        .map(|strike| (strike.fault, (leader + strike.from_leader) % members))
         .collect();
 
     let from = clients.now();
