@@ -1,7 +1,7 @@
 //! The clock that paces the clients of a run and times their operations.
 //!
-//! Tests pass a paused one. They cannot pause tokio's: its feature `test-util` would either be
-//! part of the program, or make the tests compile tokio and all that uses it a second time.
+//! Tests pass a paused clock. They cannot pause tokio's clock: the feature `test-util` would either
+//! be part of the program, or make the tests compile tokio and all that uses it a second time.
 
 use std::time::Instant;
 

@@ -2,6 +2,7 @@
 //! around each failure.
 
 use std::fmt::Write as _;
+use std::ops::RangeInclusive;
 
 use crate::compare::{Comparison, Verdict};
 use crate::failover::Trial;
@@ -11,7 +12,7 @@ use crate::units::quantity;
 
 const WIDTH: f64 = 640.0;
 const HEIGHT: f64 = 260.0;
-/// Space for the axis labels.
+/// The axis labels take this much space on the left and at the bottom.
 const LEFT: f64 = 64.0;
 const BOTTOM: f64 = 34.0;
 const COLOURS: [&str; 2] = ["#0b6e99", "#c2571a"];
@@ -62,8 +63,30 @@ struct Axis {
     logarithmic: bool,
 }
 
+/// A place in the picture, in the coordinates of SVG.
+struct Pixel {
+    x: f64,
+    y: f64,
+}
+
 impl Axis {
-    /// The position on the axis, from 0 to 1.
+    fn linear(low: f64, high: f64) -> Self {
+        Self {
+            low,
+            high,
+            logarithmic: false,
+        }
+    }
+
+    fn logarithmic(low: f64, high: f64) -> Self {
+        Self {
+            low,
+            high,
+            logarithmic: true,
+        }
+    }
+
+    /// Returns a value's position on the axis, from 0 to 1.
     fn position(&self, value: f64) -> f64 {
         let scale = |value: f64| {
             if self.logarithmic {
@@ -102,17 +125,17 @@ impl Plot {
         }
     }
 
-    fn at(&self, x: f64, y: f64) -> (f64, f64) {
+    fn at(&self, x: f64, y: f64) -> Pixel {
         let width = WIDTH - LEFT - 10.0;
         let height = HEIGHT - BOTTOM - 10.0;
-        (
-            LEFT + self.x.position(x) * width,
-            10.0 + (1.0 - self.y.position(y)) * height,
-        )
+        Pixel {
+            x: LEFT + self.x.position(x) * width,
+            y: 10.0 + (1.0 - self.y.position(y)) * height,
+        }
     }
 
     fn mark_x(&mut self, value: f64, text: &str) {
-        let (x, y) = self.at(value, self.y.low);
+        let Pixel { x, y } = self.at(value, self.y.low);
         // Keep the last label inside the picture.
         let (anchor, label_x) = if x > WIDTH - 30.0 {
             ("end", WIDTH - 2.0)
@@ -131,7 +154,7 @@ impl Plot {
     }
 
     fn mark_y(&mut self, value: f64, text: &str) {
-        let (x, y) = self.at(self.x.low, value);
+        let Pixel { x, y } = self.at(self.x.low, value);
         let right = WIDTH - 10.0;
         let _ = write!(
             self.svg,
@@ -148,8 +171,8 @@ impl Plot {
     fn line(&mut self, points: impl Iterator<Item = (f64, f64)>, colour: &str) {
         let coordinates: Vec<String> = points
             .map(|(x, y)| {
-                let (x, y) = self.at(x, y);
-                format!("{x:.1},{y:.1}")
+                let pixel = self.at(x, y);
+                format!("{:.1},{:.1}", pixel.x, pixel.y)
             })
             .collect();
         let _ = write!(
@@ -160,7 +183,7 @@ impl Plot {
     }
 
     fn dot(&mut self, x: f64, y: f64, colour: &str) {
-        let (x, y) = self.at(x, y);
+        let Pixel { x, y } = self.at(x, y);
         let _ = write!(
             self.svg,
             "<rect x=\"{x:.1}\" y=\"{:.1}\" width=\"1\" height=\"4\" fill=\"{colour}\"/>",
@@ -182,6 +205,7 @@ impl Plot {
     }
 }
 
+/// Returns each name once, in the order of first appearance.
 fn names<'a>(all: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let mut names = Vec::new();
     for name in all {
@@ -206,19 +230,10 @@ fn percentiles(runs: &[&Sample]) -> String {
     let low = values().fold(f64::INFINITY, f64::min).max(1.0);
     let high = values().fold(1.0, f64::max);
 
-    // The share of slower operations, from all down to one in ten thousand.
-    let x = Axis {
-        low: 100.0,
-        high: 0.01,
-        logarithmic: true,
-    };
+    // The x axis has the percentage of slower operations, from all down to one in ten thousand.
     let mut plot = Plot::new(
-        x,
-        Axis {
-            low: low * 0.8,
-            high: high * 1.2,
-            logarithmic: true,
-        },
+        Axis::logarithmic(100.0, 0.01),
+        Axis::logarithmic(low * 0.8, high * 1.2),
     );
     for (left, text) in [
         (50.0, "50 %"),
@@ -244,7 +259,7 @@ fn percentiles(runs: &[&Sample]) -> String {
     plot.end(&servers, "latency by percentile, one line per run")
 }
 
-/// Microseconds.
+/// Formats the time at a tick, which is round and needs no fixed number of digits.
 fn time(micros: f64) -> String {
     match micros {
         micros if micros >= 1e6 => format!("{} s", micros / 1e6),
@@ -287,18 +302,9 @@ fn gaps(trials: &[&Trial]) -> String {
     let ms = |trial: &Trial| trial.gap_us as f64 / 1e3;
     let longest = trials.iter().map(|trial| ms(trial)).fold(10.0, f64::max);
 
-    let x = Axis {
-        low: 1.0,
-        high: longest * 1.2,
-        logarithmic: true,
-    };
     let mut plot = Plot::new(
-        x,
-        Axis {
-            low: 0.0,
-            high: 1.0,
-            logarithmic: false,
-        },
+        Axis::logarithmic(1.0, longest * 1.2),
+        Axis::linear(0.0, 1.0),
     );
     for (share, text) in [(0.0, "0 %"), (0.5, "50 %"), (1.0, "100 %")] {
         plot.mark_y(share, text);
@@ -333,20 +339,11 @@ fn gaps(trials: &[&Trial]) -> String {
 
 /// Acknowledged writes around the failure, one row per trial.
 fn time_lines(trials: &[&Trial]) -> String {
-    const SHOWN_MS: (f64, f64) = (-250.0, 2500.0);
-    let rows = trials.len() as f64;
-    let x = Axis {
-        low: SHOWN_MS.0,
-        high: SHOWN_MS.1,
-        logarithmic: false,
-    };
+    const SHOWN_MS: RangeInclusive<f64> = -250.0..=2500.0;
+
     let mut plot = Plot::new(
-        x,
-        Axis {
-            low: rows,
-            high: -1.0,
-            logarithmic: false,
-        },
+        Axis::linear(*SHOWN_MS.start(), *SHOWN_MS.end()),
+        Axis::linear(trials.len() as f64, -1.0),
     );
     for (at, text) in [
         (0.0, "failure"),
@@ -369,11 +366,9 @@ fn time_lines(trials: &[&Trial]) -> String {
             .map(|at| (at / 10.0).floor() as i64)
             .collect();
         marks.dedup();
-        for at in marks
-            .iter()
-            .map(|mark| *mark as f64 * 10.0)
-            .filter(|at| *at >= SHOWN_MS.0 && *at <= SHOWN_MS.1)
-        {
+
+        let times_ms = marks.iter().map(|mark| *mark as f64 * 10.0);
+        for at in times_ms.filter(|at| SHOWN_MS.contains(at)) {
             plot.dot(at, row as f64, colour(&servers, &trial.server));
         }
     }

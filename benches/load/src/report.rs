@@ -130,7 +130,7 @@ impl<'a> Report<'a> {
     }
 
     /// Fails for a threshold that can match none of these names, with their units.
-    pub(crate) fn expect_figures(&self, possible: &[(String, &str)]) -> Result<()> {
+    pub(crate) fn expect_figures(&self, possible: &[figures::PossibleFigure]) -> Result<()> {
         let mut thresholds = self.flags.thresholds.iter();
         thresholds.try_for_each(|threshold| threshold.ensure_fits(possible))
     }

@@ -9,10 +9,23 @@ pub(crate) struct Scrape(BTreeMap<String, f64>);
 /// The observations of one histogram.
 #[derive(Debug, Default)]
 pub(crate) struct Distribution {
-    /// Upper bounds, with the cumulative counts.
-    buckets: Vec<(f64, f64)>,
+    buckets: Vec<Bucket>,
     sum: f64,
     count: f64,
+}
+
+/// The number of observations that do not exceed a bound.
+#[derive(Debug)]
+struct Bucket {
+    bound: f64,
+    count: f64,
+}
+
+/// One sample of a metric.
+struct Series<'a> {
+    /// The labels as the page has them, in their braces.
+    labels: &'a str,
+    value: f64,
 }
 
 impl Scrape {
@@ -25,7 +38,7 @@ impl Scrape {
         Self(samples.filter_map(sample).collect())
     }
 
-    /// What the counters and histograms have gained since `before`.
+    /// Returns what the counters and histograms have gained since `before`.
     pub(crate) fn since(&self, before: &Self) -> Self {
         let gain = |(series, value): (&String, &f64)| {
             (series.clone(), value - before.0.get(series).unwrap_or(&0.0))
@@ -33,7 +46,7 @@ impl Scrape {
         Self(self.0.iter().map(gain).collect())
     }
 
-    /// The program behind an etcd endpoint that reports this version.
+    /// Names the program behind an etcd endpoint that reports this version.
     pub(crate) fn store_build(&self, version: &str) -> String {
         if let Some(build) = self.kontiki_build() {
             build
@@ -57,58 +70,66 @@ impl Scrape {
     }
 
     fn label(&self, name: &str, label: &str) -> Option<&str> {
-        let (labels, _) = self.family(name).next()?;
-        label_value(labels, label)
+        self.family(name).next()?.label(label)
     }
 
-    /// One distribution for each value of the label `by`, without those that are empty.
+    /// Returns a histogram's distribution for each value of the label `by`, unless it is empty.
     pub(crate) fn distributions(&self, name: &str, by: &str) -> Vec<Distribution> {
         let mut all: BTreeMap<Option<&str>, Distribution> = BTreeMap::new();
-        for (labels, sum) in self.family(&format!("{name}_sum")) {
-            all.entry(label_value(labels, by)).or_default().sum = sum;
+        for series in self.family(&format!("{name}_sum")) {
+            all.entry(series.label(by)).or_default().sum = series.value;
         }
-        for (labels, count) in self.family(&format!("{name}_count")) {
-            all.entry(label_value(labels, by)).or_default().count = count;
+        for series in self.family(&format!("{name}_count")) {
+            all.entry(series.label(by)).or_default().count = series.value;
         }
-        for (labels, count) in self.family(&format!("{name}_bucket")) {
-            let bound = label_value(labels, "le").and_then(|bound| bound.parse().ok());
-            let buckets = &mut all.entry(label_value(labels, by)).or_default().buckets;
-            buckets.extend(bound.map(|bound| (bound, count)));
+        for series in self.family(&format!("{name}_bucket")) {
+            let distribution = all.entry(series.label(by)).or_default();
+            distribution.buckets.extend(series.bucket());
         }
+
         all.into_values()
             .filter(|found| found.count > 0.0)
             .collect()
     }
 
-    /// The labels and values of all series with this name.
-    fn family<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a str, f64)> {
-        self.0.iter().filter_map(move |(series, value)| {
-            let labels = series.strip_prefix(name)?;
-            (labels.is_empty() || labels.starts_with('{')).then_some((labels, *value))
+    /// Returns all series of the metric `name`.
+    fn family<'a>(&'a self, name: &str) -> impl Iterator<Item = Series<'a>> {
+        self.0.iter().filter_map(move |(key, &value)| {
+            let labels = key.strip_prefix(name)?;
+            (labels.is_empty() || labels.starts_with('{')).then_some(Series { labels, value })
         })
     }
 }
 
-/// None of the labels that are read here has a comma or an escape.
-fn label_value<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
-    let mut pairs = labels
-        .split(['{', ',', '}'])
-        .filter_map(|pair| pair.split_once('='));
-    let (_, value) = pairs.find(|(key, _)| *key == name)?;
-    Some(value.trim_matches('"'))
+impl<'a> Series<'a> {
+    /// Returns a label's value. None of the labels that are read here has a comma or an escape.
+    fn label(&self, name: &str) -> Option<&'a str> {
+        let mut pairs = self
+            .labels
+            .split(['{', ',', '}'])
+            .filter_map(|pair| pair.split_once('='));
+        let (_, value) = pairs.find(|(key, _)| *key == name)?;
+        Some(value.trim_matches('"'))
+    }
+
+    fn bucket(&self) -> Option<Bucket> {
+        Some(Bucket {
+            bound: self.label("le")?.parse().ok()?,
+            count: self.value,
+        })
+    }
 }
 
 impl Distribution {
-    /// An estimate of the quantile. Buckets double in size, so the mean is the better one unless
-    /// outliers have pushed it beyond the quantile's bucket.
+    /// Estimates a quantile. Buckets double in size, so the mean is a better estimate than a bound,
+    /// unless outliers have pushed the mean beyond the quantile's bucket.
     pub(crate) fn typical(&self, quantile: f64) -> f64 {
-        let reaching = self
-            .buckets
+        let mean = self.sum / self.count;
+        self.buckets
             .iter()
-            .filter(|(_, count)| *count >= quantile * self.count);
-        reaching
-            .map(|(bound, _)| *bound)
-            .fold(self.sum / self.count, f64::min)
+            .filter(|bucket| bucket.count >= quantile * self.count)
+            .map(|bucket| bucket.bound)
+            .fold(mean, f64::min)
     }
 }
 

@@ -1,5 +1,5 @@
 //! `kontiki bench` without a subcommand: loads on any etcd v3 server, alone or against a second
-//! one.
+//! server.
 //!
 //! This file has the command line, and finds or starts the servers. [`rounds`] runs the loads, and
 //! [`overview`] the few that answer "how fast is my cluster?". CPU time, bytes written and memory
@@ -172,7 +172,7 @@ impl Arguments {
         Ok(loads)
     }
 
-    /// `None` if the benchmark is to start its own servers.
+    /// Finds the store to measure. Returns `None` if the benchmark is to start its own servers.
     async fn find(&self, loads: &Loads, program: Program<'_>) -> Result<Option<Store>> {
         if self.starts_servers() {
             return Ok(None);
@@ -220,7 +220,8 @@ async fn measure_started(rounds: Rounds<'_>) -> Result<()> {
     measured.and(stopped)
 }
 
-/// Cleans up after a signal too; a second one ends that.
+/// Measures a store that is already running, and removes the loads' keys from it. That also happens
+/// after a signal; a second signal ends the clean-up.
 async fn measure_running(rounds: Rounds<'_>, store: &Store, signals: &mut Signals) -> Result<()> {
     let arguments = rounds.arguments;
     let mut servers = vec![signals.interrupt(Server::at("A", store)).await?];
@@ -239,10 +240,8 @@ async fn measure_running(rounds: Rounds<'_>, store: &Store, signals: &mut Signal
 
     if !arguments.keep_keys {
         for server in servers.iter() {
-            if let Err(error) = signals
-                .interrupt(clean_up::after(rounds.loads, server))
-                .await
-            {
+            let cleaning = clean_up::after(rounds.loads, server);
+            if let Err(error) = signals.interrupt(cleaning).await {
                 eprintln!(
                     "warning: cannot remove the keys below bench/ from {}: {error:#}",
                     server.name()

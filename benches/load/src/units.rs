@@ -1,14 +1,37 @@
 //! Numbers with units: as people read them, and as they write them in thresholds.
 
-const TIMES: &[(&str, f64)] = &[("µs", 1e-6), ("ms", 1e-3), ("s", 1.0)];
-const SIZES: &[(&str, f64)] = &[("B", 1.0), ("kB", 1e3), ("MB", 1e6), ("GB", 1e9)];
+/// The units of each dimension are in ascending order.
+const UNITS: [Unit; 7] = [
+    Unit::new("µs", Dimension::Time, 1e-6),
+    Unit::new("ms", Dimension::Time, 1e-3),
+    Unit::new("s", Dimension::Time, 1.0),
+    Unit::new("B", Dimension::Size, 1.0),
+    Unit::new("kB", Dimension::Size, 1e3),
+    Unit::new("MB", Dimension::Size, 1e6),
+    Unit::new("GB", Dimension::Size, 1e9),
+];
 /// Three digits round up to the next unit from here on.
 const ROUNDS_TO_ONE: f64 = 0.9995;
 
-/// With three significant digits, in the largest unit that leaves a digit before the point.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dimension {
+    Time,
+    Size,
+}
+
+#[derive(Clone, Copy)]
+struct Unit {
+    name: &'static str,
+    dimension: Dimension,
+    /// The unit's size in seconds or bytes.
+    factor: f64,
+}
+
+/// Formats a value with three significant digits, in the largest unit that leaves a digit before
+/// the point.
 pub(crate) fn quantity(value: f64, unit: &str) -> String {
     let (base, per) = split(unit);
-    let Some((scale, factor)) = scale_of(base) else {
+    let Some(given) = Unit::named(base) else {
         let space = if base.is_empty() { "" } else { " " };
         return format!("{}{space}{unit}", number(value));
     };
@@ -17,19 +40,16 @@ pub(crate) fn quantity(value: f64, unit: &str) -> String {
         return format!("0 {unit}");
     }
 
-    let amount = value * factor;
-    let fitting = scale
-        .iter()
-        .rfind(|(_, factor)| amount / factor >= ROUNDS_TO_ONE);
-    let (name, factor) = fitting.unwrap_or(&scale[0]);
-    format!("{} {name}{per}", number(amount / factor))
+    let amount = value * given.factor;
+    let shown = Unit::fitting(given.dimension, amount);
+    format!("{} {}{per}", number(amount / shown.factor), shown.name)
 }
 
 pub(crate) fn time(micros: f64) -> String {
     quantity(micros, "µs")
 }
 
-/// A count stays exact: one lost write among many must not be rounded away.
+/// Like [`quantity`], but a count stays exact: one lost write among many must not be rounded away.
 pub(crate) fn exact_or_quantity(value: f64, unit: &str) -> String {
     if unit.is_empty() && value.fract() == 0.0 {
         grouped(value)
@@ -38,8 +58,8 @@ pub(crate) fn exact_or_quantity(value: f64, unit: &str) -> String {
     }
 }
 
-/// `value` of the unit `from` in the unit `to`, if both measure the same. `from` may leave out what
-/// follows the slash.
+/// Converts `value` from one unit to another, if both measure the same thing. `from` may leave out
+/// what follows the slash.
 pub(crate) fn convert(value: f64, from: &str, to: &str) -> Option<f64> {
     let (from, from_per) = split(from);
     let (to, to_per) = split(to);
@@ -48,24 +68,43 @@ pub(crate) fn convert(value: f64, from: &str, to: &str) -> Option<f64> {
     }
 
     let from = if from == "us" { "µs" } else { from };
-    match (scale_of(from), scale_of(to)) {
-        (Some((one, from)), Some((other, to))) if one == other => Some(value * (from / to)),
+    match (Unit::named(from), Unit::named(to)) {
+        (Some(old), Some(new)) if old.dimension == new.dimension => {
+            Some(value * (old.factor / new.factor))
+        }
         (None, None) if to.starts_with(from) => Some(value),
         _ => None,
     }
 }
 
+/// Splits a unit such as `B/op` before its slash.
 fn split(unit: &str) -> (&str, &str) {
     unit.split_at(unit.find('/').unwrap_or(unit.len()))
 }
 
-fn scale_of(unit: &str) -> Option<(&'static [(&'static str, f64)], f64)> {
-    [TIMES, SIZES].into_iter().find_map(|scale| {
-        let (_, factor) = scale.iter().find(|(name, _)| *name == unit)?;
-        Some((scale, *factor))
-    })
+impl Unit {
+    const fn new(name: &'static str, dimension: Dimension, factor: f64) -> Self {
+        Self {
+            name,
+            dimension,
+            factor,
+        }
+    }
+
+    fn named(name: &str) -> Option<Self> {
+        UNITS.into_iter().find(|unit| unit.name == name)
+    }
+
+    /// Returns the largest unit of which `amount` is at least one, or else the smallest unit.
+    fn fitting(dimension: Dimension, amount: f64) -> Self {
+        let mut units = UNITS.into_iter().filter(|unit| unit.dimension == dimension);
+        let smallest = units.next().expect("each dimension has a unit");
+        let largest = units.rfind(|unit| amount / unit.factor >= ROUNDS_TO_ONE);
+        largest.unwrap_or(smallest)
+    }
 }
 
+/// Formats a number with three significant digits.
 fn number(value: f64) -> String {
     match value.abs() {
         0.0 => "0".to_owned(),
@@ -78,6 +117,7 @@ fn number(value: f64) -> String {
     }
 }
 
+/// Formats a whole number with commas between its thousands.
 fn grouped(whole: f64) -> String {
     let mut digits = format!("{whole:.0}");
     let first = usize::from(whole < 0.0) + 1;

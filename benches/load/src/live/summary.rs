@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::findings::{APPLICATION, EVENTS, Findings, GAP_LISTED_MIN, Gap, Losses, READS, WRITES};
-use crate::report::figures::{Figures, Measure};
+use crate::report::figures::{Figures, Measure, PossibleFigure};
 use crate::timeline::{Band, Chart, Leadership};
 use crate::units::quantity;
 
@@ -19,20 +19,34 @@ const CHANGES: Measure = Measure::cost("changes", "");
 const REQUESTS: &str = "requests";
 const LEADER: &str = "leader";
 
-/// The names and units of the figures of a run.
-pub(super) fn possible_figures(has_application: bool) -> Vec<(String, &'static str)> {
+/// Returns the figures that a run can have.
+pub(super) fn possible_figures(has_application: bool) -> Vec<PossibleFigure> {
     let mut all = [WRITES, READS, EVENTS].map(|of| (of, LONGEST_GAP)).to_vec();
     all.extend([(REQUESTS, FAILED), (LEADER, CHANGES)]);
     if has_application {
         all.extend([(APPLICATION, LONGEST_GAP), (APPLICATION, FAILED)]);
     }
 
-    let named = |(of, measure): (&str, Measure)| (measure.name_for(subject(of)), measure.unit);
-    all.into_iter().map(named).collect()
+    all.into_iter()
+        .map(|(of, measure)| measure.possible_for(subject(of)))
+        .collect()
 }
 
 fn subject(of: &str) -> &str {
     of.trim_start_matches("the ")
+}
+
+/// A line of the text about something that has happened at one time.
+struct Line {
+    at_s: f64,
+    text: String,
+}
+
+/// What the text says about gaps.
+struct GapLines {
+    listed: Vec<Line>,
+    /// The sentence that counts the gaps which are not listed.
+    remark: Option<String>,
 }
 
 /// Gaps of the whole cluster that overlap.
@@ -73,7 +87,7 @@ fn gap_text(gap: &Gap) -> String {
     text
 }
 
-/// `gaps` are in the order of their starts. Returns the longest outage first.
+/// Merges `gaps`, which are in the order of their starts. The longest outage comes first.
 fn outages(gaps: &[Gap]) -> Vec<Outage<'_>> {
     let mut outages: Vec<Outage> = Vec::new();
     for gap in gaps.iter().filter(|gap| gap.member.is_none()) {
@@ -95,16 +109,18 @@ fn outages(gaps: &[Gap]) -> Vec<Outage<'_>> {
     outages
 }
 
-/// The lines about gaps, each with its time, and one about those that are left out.
-fn gap_lines(gaps: &[Gap], members: &[String]) -> (Vec<(f64, String)>, Option<String>) {
+fn gap_lines(gaps: &[Gap], members: &[String]) -> GapLines {
     let outages = outages(gaps);
     let (listed, rest) = outages.split_at(outages.len().min(OUTAGES_LISTED_MAX));
     let mut lines: Vec<_> = listed
         .iter()
-        .map(|outage| (outage.from_s, outage.text()))
+        .map(|outage| Line {
+            at_s: outage.from_s,
+            text: outage.text(),
+        })
         .collect();
 
-    // Every gap of the cluster is also one of each member.
+    // Every gap of the cluster is also a gap of each member, so only a longer gap is news.
     let longest = |member: Option<&String>| {
         let own = gaps
             .iter()
@@ -114,7 +130,10 @@ fn gap_lines(gaps: &[Gap], members: &[String]) -> (Vec<(f64, String)>, Option<St
     let notable_s = longest(None).map_or(0.0, |gap| gap.length_s) + GAP_LISTED_MIN.as_secs_f64();
     for gap in members.iter().filter_map(|member| longest(Some(member))) {
         if gap.length_s > notable_s {
-            lines.push((gap.from_s, format!("gap of {}", gap_text(gap))));
+            lines.push(Line {
+                at_s: gap.from_s,
+                text: format!("gap of {}", gap_text(gap)),
+            });
         }
     }
 
@@ -127,7 +146,10 @@ fn gap_lines(gaps: &[Gap], members: &[String]) -> (Vec<(f64, String)>, Option<St
             quantity(sum_s, "s")
         )
     });
-    (lines, remark)
+    GapLines {
+        listed: lines,
+        remark,
+    }
 }
 
 impl Findings {
@@ -158,20 +180,26 @@ impl Findings {
     }
 
     pub(super) fn text(&self) -> String {
-        let (mut lines, remark) = gap_lines(&self.gaps, &self.members);
-        lines.extend(
-            self.commands
-                .iter()
-                .map(|step| (step.at_s, step.name.to_owned())),
-        );
-        for election in &self.leaders {
-            let line = format!("{} leads in term {}", election.leader, election.term);
-            lines.push((election.at_s, line));
-        }
-        lines.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let GapLines { listed, remark } = gap_lines(&self.gaps, &self.members);
+        let commands = self.commands.iter().map(|step| Line {
+            at_s: step.at_s,
+            text: step.name.to_owned(),
+        });
+        let elections = self.leaders.iter().map(|election| Line {
+            at_s: election.at_s,
+            text: format!("{} leads in term {}", election.leader, election.term),
+        });
+        let mut lines: Vec<Line> = listed
+            .into_iter()
+            .chain(commands)
+            .chain(elections)
+            .collect();
+        lines.sort_by(|one, other| one.at_s.total_cmp(&other.at_s));
 
-        let timed = |(at_s, what): &(f64, String)| format!("{at_s:8.3} s  {what}\n");
-        let mut text: String = lines.iter().map(timed).collect();
+        let mut text = String::new();
+        for line in lines {
+            let _ = writeln!(text, "{:8.3} s  {}", line.at_s, line.text);
+        }
 
         let named = |(of, length_s)| format!("{of} {}", quantity(length_s, "s"));
         let longest: Vec<String> = self.longest_gaps().map(named).collect();
@@ -232,57 +260,16 @@ impl Findings {
 
     pub(super) fn chart(&self) -> Chart<'_> {
         let mut lanes = self.members.clone();
-        let lane = |name: &String| self.members.iter().position(|member| member == name);
-        let mut faults = Vec::new();
-        for gap in &self.gaps {
-            let lane = gap.member.as_ref().and_then(lane).unwrap_or_else(|| {
-                lanes
-                    .iter()
-                    .position(|lane| lane == gap.of)
-                    .unwrap_or_else(|| {
-                        lanes.push(gap.of.to_owned());
-                        lanes.len() - 1
-                    })
-            });
-            let [from, until] =
-                [gap.from_s, gap.from_s + gap.length_s].map(Duration::from_secs_f64);
-
-            // Labels of all gaps would cover each other.
-            let is_longer = |other: &Gap| {
-                (other.of, &other.member) == (gap.of, &gap.member) && other.length_s > gap.length_s
-            };
-            let label = if self.gaps.iter().any(is_longer) {
-                String::new()
-            } else {
-                format!("gap of {}", quantity(gap.length_s, "s"))
-            };
-            faults.push(Band {
-                lane,
-                label,
-                from,
-                until,
-            });
-        }
-
-        let ends = self
-            .leaders
+        let faults = self
+            .gaps
             .iter()
-            .skip(1)
-            .map(|next| next.at_s)
-            .chain([self.seconds]);
-        let leaders = self
-            .leaders
-            .iter()
-            .zip(ends)
-            .filter_map(|(election, until_s)| {
-                let [from, until] =
-                    [election.at_s, until_s.max(election.at_s)].map(Duration::from_secs_f64);
-                Some(Leadership {
-                    member: lane(&election.leader)?,
-                    from,
-                    until,
-                })
-            });
+            .map(|gap| Band {
+                lane: self.lane_of(gap, &mut lanes),
+                label: self.label_of(gap),
+                from: Duration::from_secs_f64(gap.from_s),
+                until: Duration::from_secs_f64(gap.from_s + gap.length_s),
+            })
+            .collect();
 
         Chart {
             title: "Timeline",
@@ -291,10 +278,56 @@ impl Findings {
             has_passed: self.failures.is_empty(),
             lanes,
             faults,
-            leaders: leaders.collect(),
+            leaders: self.leaderships(),
             history: &self.history,
             violation: self.violation.as_ref(),
         }
+    }
+
+    /// Returns the lane of the gap's member. Any other gap has the lane of what it interrupts,
+    /// which is added to `lanes` at its first use.
+    fn lane_of(&self, gap: &Gap, lanes: &mut Vec<String>) -> usize {
+        let of_member = gap.member.as_ref().and_then(|name| self.member_lane(name));
+        let known = of_member.or_else(|| lanes.iter().position(|lane| lane == gap.of));
+
+        known.unwrap_or_else(|| {
+            lanes.push(gap.of.to_owned());
+            lanes.len() - 1
+        })
+    }
+
+    fn member_lane(&self, name: &str) -> Option<usize> {
+        self.members.iter().position(|member| member == name)
+    }
+
+    /// Labels only the longest gap of its kind, because labels of all gaps would cover each other.
+    fn label_of(&self, gap: &Gap) -> String {
+        let is_longer = |other: &Gap| {
+            other.of == gap.of && other.member == gap.member && other.length_s > gap.length_s
+        };
+
+        if self.gaps.iter().any(is_longer) {
+            return String::new();
+        }
+        format!("gap of {}", quantity(gap.length_s, "s"))
+    }
+
+    /// A member leads until the next election, or the end of the run.
+    fn leaderships(&self) -> Vec<Leadership> {
+        let later = self.leaders.iter().skip(1);
+        let ends_s = later.map(|next| next.at_s).chain([self.seconds]);
+
+        self.leaders
+            .iter()
+            .zip(ends_s)
+            .filter_map(|(election, until_s)| {
+                Some(Leadership {
+                    member: self.member_lane(&election.leader)?,
+                    from: Duration::from_secs_f64(election.at_s),
+                    until: Duration::from_secs_f64(until_s.max(election.at_s)),
+                })
+            })
+            .collect()
     }
 }
 
@@ -323,14 +356,12 @@ mod tests {
         }
         gaps.push(gap(WRITES, Some("b"), 6.0, 5.0));
 
-        let (lines, remark) = gap_lines(&gaps, &members);
+        let GapLines { listed, remark } = gap_lines(&gaps, &members);
 
-        assert_eq!(lines.len(), OUTAGES_LISTED_MAX + 1);
-        assert_eq!(
-            lines[0],
-            (6.0, "gap of 900 ms in writes, 900 ms in reads".to_owned())
-        );
-        assert_eq!(lines[5].1, "gap of 5.00 s in writes through b");
+        assert_eq!(listed.len(), OUTAGES_LISTED_MAX + 1);
+        assert_eq!(listed[0].at_s, 6.0);
+        assert_eq!(listed[0].text, "gap of 900 ms in writes, 900 ms in reads");
+        assert_eq!(listed[5].text, "gap of 5.00 s in writes through b");
         assert_eq!(
             remark.unwrap(),
             "shorter gaps: 7, of at most 250 ms each and 1.75 s in all"

@@ -112,7 +112,7 @@ impl Change {
         self.verdict == Verdict::NoiseUnknown
     }
 
-    /// Name, both values, the change and the verdict.
+    /// Returns the cells of a row: the name, both values, the change and the verdict.
     pub(super) fn cells(&self) -> [String; 5] {
         let percent = (self.now / self.before - 1.0) * 100.0;
         let verdict = match self.verdict {
@@ -142,21 +142,31 @@ fn verdict(before: &Figure, now: &Figure) -> Verdict {
         return Verdict::WithinNoise;
     }
 
-    // A figure that was measured once is taken to be as noisy as the other.
-    let noises = before
-        .noise()
-        .or(now.noise())
-        .zip(now.noise().or(before.noise()));
-    match noises {
-        Some((one, other))
-            if difference <= NOISE_FACTOR * (one * before.value + other * now.value) =>
-        {
-            Verdict::WithinNoise
-        }
-        None if before.value != 0.0 && now.value != 0.0 => Verdict::NoiseUnknown,
-        _ if (now.value > before.value) == (now.better == Better::Higher) => Verdict::Better,
-        _ => Verdict::Worse,
+    // A change from or to zero, such as the first error, counts even without a measured noise.
+    let involves_zero = before.value == 0.0 || now.value == 0.0;
+    match joint_noise(before, now) {
+        Some(noise) if difference <= NOISE_FACTOR * noise => return Verdict::WithinNoise,
+        None if !involves_zero => return Verdict::NoiseUnknown,
+        Some(_) | None => {}
     }
+
+    let is_better = match now.better {
+        Better::Higher => now.value > before.value,
+        Better::Lower => now.value < before.value,
+    };
+    if is_better {
+        Verdict::Better
+    } else {
+        Verdict::Worse
+    }
+}
+
+/// Returns the sum of both figures' noise, in their unit. A figure that was measured once is taken
+/// to be as noisy as the other figure.
+fn joint_noise(before: &Figure, now: &Figure) -> Option<f64> {
+    let share_before = before.noise().or(now.noise())?;
+    let share_now = now.noise().unwrap_or(share_before);
+    Some(share_before * before.value + share_now * now.value)
 }
 
 #[cfg(test)]

@@ -8,15 +8,15 @@ use crate::units;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Figure {
-    /// `SUBJECT/MEASURE`, such as `put:1/p99`.
+    /// The name is `SUBJECT/MEASURE`, such as `put:1/p99`.
     pub name: String,
     pub server: String,
     /// The median of the values.
     pub value: f64,
-    /// Empty for a count.
+    /// The unit of a count is empty.
     pub unit: String,
     pub better: Better,
-    /// One for each run or trial.
+    /// There is a value for each run or trial.
     pub values: Vec<f64>,
 }
 
@@ -33,6 +33,12 @@ pub(crate) struct Measure {
     pub name: &'static str,
     pub unit: &'static str,
     pub better: Better,
+}
+
+/// A figure that a run can have. Thresholds are checked against these before the run.
+pub(crate) struct PossibleFigure {
+    pub name: String,
+    pub unit: &'static str,
 }
 
 impl Measure {
@@ -52,7 +58,14 @@ impl Measure {
         }
     }
 
-    /// In lower case and with hyphens, so that it can be typed.
+    pub(crate) fn possible_for(self, subject: &str) -> PossibleFigure {
+        PossibleFigure {
+            name: self.name_for(subject),
+            unit: self.unit,
+        }
+    }
+
+    /// Returns a figure's name, in lower case and with hyphens, so that it is easy to type.
     pub(crate) fn name_for(self, subject: &str) -> String {
         format!("{}/{}", slug(subject), slug(self.name))
     }
@@ -104,7 +117,7 @@ impl Figures {
         self.0.iter().find(|figure| figure.name == name)
     }
 
-    /// A second server is only there to be compared with.
+    /// Returns the figures that are judged. A second server is only there to be compared with.
     pub(super) fn of_first_server(&self) -> Vec<Figure> {
         let is_first = |figure: &&Figure| figure.server == self.0[0].server;
         self.0.iter().filter(is_first).cloned().collect()
@@ -118,12 +131,22 @@ impl From<Vec<Figure>> for Figures {
 }
 
 impl Figure {
+    /// Returns the part of the name before the slash.
+    pub(super) fn subject(&self) -> &str {
+        self.name.split_once('/').map_or("", |(subject, _)| subject)
+    }
+
+    /// Returns the part of the name after the slash.
+    pub(super) fn measure(&self) -> &str {
+        self.name.split_once('/').map_or("", |(_, measure)| measure)
+    }
+
     pub(crate) fn text(&self) -> String {
         units::exact_or_quantity(self.value, &self.unit)
     }
 
-    /// Half the width of the median's confidence interval, as a share of the median. `None` with
-    /// too few values.
+    /// Returns half the width of the median's confidence interval, as a share of the median, or
+    /// `None` if there are too few values.
     pub(crate) fn noise(&self) -> Option<f64> {
         if self.values.len() < RUNS_FOR_NOISE as usize {
             return None;
@@ -159,10 +182,8 @@ mod tests {
         let figure = example("create pods, 32 clients", measure, &[90.0, 120.0, 100.0]);
 
         assert_eq!(figure.name, "create-pods-32-clients/cpu-each");
-        assert_eq!(
-            (figure.text(), figure.noise_text()),
-            ("100 µs".into(), "±15 %".into())
-        );
+        assert_eq!(figure.text(), "100 µs");
+        assert_eq!(figure.noise_text(), "±15 %");
     }
 
     #[test]
@@ -173,6 +194,8 @@ mod tests {
         }
 
         let judged = figures.of_first_server();
-        assert_eq!((judged.len(), &*judged[0].server), (1, "kontiki"));
+
+        assert_eq!(judged.len(), 1);
+        assert_eq!(judged[0].server, "kontiki");
     }
 }

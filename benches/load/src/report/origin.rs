@@ -10,9 +10,9 @@ use crate::units;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Origin {
-    /// `store`, or the name of the subcommand.
+    /// The name of the subcommand, or else `store`.
     pub benchmark: String,
-    /// Without passwords.
+    /// The command line, without passwords.
     pub command: String,
     pub started: String,
     /// The version of the program that has measured. Each server names its own.
@@ -68,7 +68,7 @@ impl Machine {
         }
     }
 
-    /// Machines of CI have a new name each time.
+    /// Whether the machines have the same processors. Names do not count, because CI changes them.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         self.processor == other.processor && self.cores == other.cores
     }
@@ -87,7 +87,7 @@ impl fmt::Display for Machine {
     }
 }
 
-/// The value of the first line `name: value`.
+/// Returns the value of the file's first line of the form `name: value`.
 fn field(file: &str, name: &str) -> Option<String> {
     let text = fs::read_to_string(file).ok()?;
     let mut fields = text.lines().filter_map(|line| line.split_once(':'));
@@ -95,7 +95,7 @@ fn field(file: &str, name: &str) -> Option<String> {
     Some(value.trim().to_owned())
 }
 
-/// The line as a shell would take it. Reports are passed on, so it has no passwords.
+/// Returns the command line as a shell would take it, but without passwords: reports are passed on.
 fn command_line(words: impl Iterator<Item = String>) -> String {
     let mut line = "kontiki".to_owned();
     let mut previous = String::new();

@@ -26,7 +26,7 @@ pub(crate) fn escaped(text: &str) -> String {
         .replace('"', "&quot;")
 }
 
-/// `content` is HTML.
+/// Returns a section. The `content` is HTML, and so is not escaped.
 pub(crate) fn section(title: &str, content: &str) -> String {
     format!(
         "<section><h2>{}</h2>\n{content}</section>\n",
@@ -69,19 +69,19 @@ pub(super) fn html(summary: &Summary, sections: &str) -> String {
 
 fn origin(summary: &Summary) -> String {
     let origin = summary.origin;
-    let mut terms = vec![
-        ("Command".to_owned(), code(&origin.command)),
-        ("Started".to_owned(), escaped(&origin.started)),
-        ("Client".to_owned(), escaped(&origin.headline())),
-    ];
-    terms.extend(summary.servers.iter().map(server));
-
-    let term =
-        |(term, html): &(String, String)| format!("<dt>{}</dt><dd>{html}</dd>", escaped(term));
-    format!("<dl>{}</dl>\n", terms.iter().map(term).collect::<String>())
+    let mut html = term("Command", &code(&origin.command));
+    html += &term("Started", &escaped(&origin.started));
+    html += &term("Client", &escaped(&origin.headline()));
+    html.extend(summary.servers.iter().map(server));
+    format!("<dl>{html}</dl>\n")
 }
 
-fn server(server: &Description) -> (String, String) {
+/// Returns an entry of a description list. The `description` is HTML.
+fn term(name: &str, description: &str) -> String {
+    format!("<dt>{}</dt><dd>{description}</dd>", escaped(name))
+}
+
+fn server(server: &Description) -> String {
     let mut html = escaped(&server.to_string());
     if let Some(fault) = server.only_for {
         let _ = write!(html, ", for {fault}");
@@ -89,7 +89,7 @@ fn server(server: &Description) -> (String, String) {
     if let Some(command) = &server.command {
         let _ = write!(html, "<br>{}", code(command));
     }
-    (format!("Server {}", server.name), html)
+    term(&format!("Server {}", server.name), &html)
 }
 
 fn code(text: &str) -> String {
@@ -139,11 +139,11 @@ fn changes(baseline: &Comparison, summary: &Summary) -> String {
     html + "</table>\n"
 }
 
-/// A row for each subject and server. Rows with the same measures share a table.
+/// Gives each subject of each server a row. Rows with the same measures share a table.
 fn figures(all: &[Figure]) -> String {
     let has_two_servers = all.iter().any(|figure| figure.server != all[0].server);
     let rows: Vec<&[Figure]> = all
-        .chunk_by(|one, next| (parts(one).0, &one.server) == (parts(next).0, &next.server))
+        .chunk_by(|one, next| one.subject() == next.subject() && one.server == next.server)
         .collect();
 
     let mut html = String::new();
@@ -154,11 +154,10 @@ fn figures(all: &[Figure]) -> String {
 
         for row in table {
             let server = if has_two_servers { &*row[0].server } else { "" };
-            let (subject, _) = parts(&row[0]);
             let _ = write!(
                 html,
                 "<tr><td>{} <span class=\"note\">{}</span></td>",
-                escaped(subject),
+                escaped(row[0].subject()),
                 escaped(server)
             );
             html.extend(row.iter().map(cell));
@@ -185,10 +184,5 @@ fn cell(figure: &Figure) -> String {
 }
 
 fn measures(row: &[Figure]) -> impl Iterator<Item = &str> {
-    row.iter().map(|figure| parts(figure).1)
-}
-
-/// The subject and the measure.
-fn parts(figure: &Figure) -> (&str, &str) {
-    figure.name.split_once('/').unwrap_or_default()
+    row.iter().map(Figure::measure)
 }

@@ -3,24 +3,34 @@
 use std::fmt;
 use std::str::FromStr;
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use serde::Serialize;
 
-use super::figures::Figure;
+use super::figures::{Figure, PossibleFigure};
 use crate::units;
 
-const OF_BASELINE: &str = "*baseline";
 const FORM: &str = "write FIGURE<LIMIT or FIGURE>LIMIT, such as 'put:1/p99<10ms', in quotes";
 
 #[derive(Clone, Debug)]
 pub(super) struct Threshold {
+    /// The threshold as the user has written it.
     text: String,
-    /// Each `*` stands for any text.
+    /// The names of the figures that it limits. Each `*` stands for any text.
     pattern: String,
     relation: Relation,
-    number: f64,
-    /// Or [`OF_BASELINE`].
-    unit: String,
+    limit: Limit,
+}
+
+#[derive(Clone, Debug)]
+enum Limit {
+    Absolute {
+        number: f64,
+        unit: String,
+    },
+    /// The limit is a multiple of the same figure in the baseline.
+    Relative {
+        factor: f64,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -55,49 +65,63 @@ impl FromStr for Threshold {
         };
         ensure!(!pattern.trim().is_empty(), FORM);
 
-        let limit = limit.replace(' ', "");
-        let limit = if limit == "baseline" {
-            "1*baseline"
-        } else {
-            &limit
-        };
-        let unit = limit.trim_start_matches(|digit: char| digit.is_ascii_digit() || digit == '.');
-        let number = limit[..limit.len() - unit.len()].parse();
-
         Ok(Self {
             text: text.trim().to_owned(),
             pattern: pattern.trim().to_lowercase(),
             relation,
-            number: number.map_err(|_| anyhow!(FORM))?,
-            unit: unit.to_owned(),
+            limit: Limit::parse(limit).context(FORM)?,
+        })
+    }
+}
+
+impl Limit {
+    /// Parses a number with its unit, `baseline`, or `NUMBER*baseline`.
+    fn parse(text: &str) -> Option<Self> {
+        let text = text.replace(' ', "");
+        if text == "baseline" {
+            return Some(Self::Relative { factor: 1.0 });
+        }
+
+        let unit = text.trim_start_matches(|digit: char| digit.is_ascii_digit() || digit == '.');
+        let number = text[..text.len() - unit.len()].parse().ok()?;
+        Some(match unit {
+            "*baseline" => Self::Relative { factor: number },
+            unit => Self::Absolute {
+                number,
+                unit: unit.to_owned(),
+            },
         })
     }
 }
 
 impl Threshold {
     pub(super) fn is_relative(&self) -> bool {
-        self.unit == OF_BASELINE
+        matches!(self.limit, Limit::Relative { .. })
     }
 
-    /// `possible` has the names and units of all figures that a run can have.
-    pub(super) fn ensure_fits(&self, possible: &[(String, &str)]) -> Result<()> {
-        let mut matching = possible
+    /// Fails unless the threshold names one of the possible figures, in a unit that fits.
+    pub(super) fn ensure_fits(&self, possible: &[PossibleFigure]) -> Result<()> {
+        let matching: Vec<_> = possible
             .iter()
-            .filter(|(name, _)| matches(&self.pattern, name))
-            .peekable();
-        if matching.peek().is_none() {
-            let names = possible.iter().map(|(name, _)| name.as_str());
+            .filter(|figure| matches(&self.pattern, &figure.name))
+            .collect();
+        if matching.is_empty() {
+            let names = possible.iter().map(|figure| figure.name.as_str());
             bail!("--threshold '{self}': {}", no_such_figure(names));
         }
 
-        for (name, unit) in matching.filter(|_| !self.is_relative()) {
-            let limit = self.absolute_limit(name, unit);
-            limit.map_err(|error| anyhow!("--threshold '{self}': {error}"))?;
+        if let Limit::Absolute { number, unit } = &self.limit {
+            for figure in matching {
+                if let Err(error) = convert(*number, unit, &figure.name, figure.unit) {
+                    bail!("--threshold '{self}': {error}");
+                }
+            }
         }
         Ok(())
     }
 
-    /// A threshold that cannot be checked is missed, or a typo would turn it off.
+    /// Checks each figure that the threshold names. A threshold that cannot be checked is missed,
+    /// or a typo would turn it off.
     pub(super) fn check(&self, figures: &[Figure], baseline: &[Figure]) -> Vec<Check> {
         let check = |passed, finding| Check {
             threshold: self.text.clone(),
@@ -123,23 +147,25 @@ impl Threshold {
         checks
     }
 
+    /// Returns the limit for a figure, in the figure's unit.
     fn limit(&self, figure: &Figure, baseline: &[Figure]) -> Result<f64> {
-        if !self.is_relative() {
-            return self.absolute_limit(&figure.name, &figure.unit);
-        }
-
-        match baseline.iter().find(|before| before.name == figure.name) {
-            Some(before) => Ok(self.number * before.value),
-            None => bail!("the baseline has no {}", figure.name),
+        let name = &figure.name;
+        match &self.limit {
+            Limit::Absolute { number, unit } => convert(*number, unit, name, &figure.unit),
+            Limit::Relative { factor } => match baseline.iter().find(|it| it.name == *name) {
+                Some(before) => Ok(factor * before.value),
+                None => bail!("the baseline has no {name}"),
+            },
         }
     }
+}
 
-    fn absolute_limit(&self, name: &str, unit: &str) -> Result<f64> {
-        units::convert(self.number, &self.unit, unit).ok_or_else(|| match unit {
-            "" => anyhow!("{name} is a count, so its limit has no unit"),
-            _ => anyhow!("the limit of {name} needs a unit like {unit}"),
-        })
-    }
+/// Converts a limit from the unit in which it is `written` to the `unit` of the figure `name`.
+fn convert(number: f64, written: &str, name: &str, unit: &str) -> Result<f64> {
+    units::convert(number, written, unit).ok_or_else(|| match unit {
+        "" => anyhow!("{name} is a count, so its limit has no unit"),
+        _ => anyhow!("the limit of {name} needs a unit like {unit}"),
+    })
 }
 
 fn no_such_figure<'a>(names: impl Iterator<Item = &'a str>) -> String {

@@ -36,7 +36,7 @@ impl<'a> Record<'a> {
         self.print_row("step", titles.iter().map(|measure| measure.name.to_owned()));
     }
 
-    /// For a step without load.
+    /// Records a step that has run without load.
     pub(super) fn time(&self, step: &str, took: Duration) {
         self.row(step, &[(TIME, took.as_secs_f64())]);
     }

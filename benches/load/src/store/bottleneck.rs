@@ -12,23 +12,23 @@ const SYNCS_UNDER_LOAD: f64 = 1.5;
 /// The load generator sends on one thread.
 const CLIENT_CORES_MAX: f64 = 0.85;
 
-/// Times are medians.
+/// What the overview has measured about writes. Times are medians.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Evidence {
-    /// Of a single client.
+    /// The latency of a single client's writes.
     pub write_us: f64,
-    /// Of many clients.
+    /// The latency of writes while many clients send them.
     pub loaded_write_us: f64,
-    /// `None` if no member serves its metrics.
+    /// The time of a sync. It is `None` if no member serves its metrics.
     pub sync_us: Option<f64>,
     pub loaded_sync_us: Option<f64>,
-    /// From the client to a member, and from there to a quorum.
+    /// The round trips from the client to a member, and from there to a quorum.
     pub round_trip_us: f64,
-    /// Share of this machine's cores under load; `None` if the members are elsewhere.
+    /// The busy share of this machine's cores under load, or `None` if the members are elsewhere.
     pub machine_busy: Option<f64>,
-    /// Cores that the load generator takes under load.
+    /// The cores that the load generator takes under load.
     pub client_cores: Option<f64>,
-    /// The members' directory is a tmpfs.
+    /// Whether the members' directory is a tmpfs.
     pub is_in_memory: bool,
 }
 
@@ -58,7 +58,7 @@ struct Parts {
 }
 
 impl Parts {
-    /// The measured waits are estimates, and cannot exceed the whole.
+    /// Divides the `whole` latency. The measured waits are estimates, and are cut to fit into it.
     fn of(whole: f64, sync: f64, round_trip: f64) -> Self {
         let round_trip = round_trip.min(whole);
         let sync = sync.min(whole - round_trip);
@@ -108,18 +108,21 @@ impl Bottleneck {
 
     pub(super) fn lines(&self) -> Vec<String> {
         let evidence = &self.evidence;
-        let mut lines = Vec::new();
-        match evidence.parts() {
-            Some(parts) => lines.push(format!(
-                "Likely bottleneck of latency: {}. A write spends {} on the sync, {} on the round trip, {} on CPU.",
+        let latency = match evidence.parts() {
+            Some(parts) => format!(
+                "Likely bottleneck of latency: {}. A write spends {} on the sync, {} on the round \
+                 trip, {} on CPU.",
                 self.latency.name(),
                 time(parts.sync),
                 time(parts.round_trip),
                 time(parts.cpu)
-            )),
-            None => lines.push("The bottleneck is unknown: no endpoint serves the store's /metrics.".to_owned()),
-        }
+            ),
+            None => {
+                "The bottleneck is unknown: no endpoint serves the store's /metrics.".to_owned()
+            }
+        };
 
+        let mut lines = vec![latency];
         if let Some(reason) = self.reason_for_throughput() {
             let name = self.throughput.name();
             lines.push(format!("Likely bottleneck of throughput: {name}. {reason}"));

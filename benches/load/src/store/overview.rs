@@ -1,8 +1,8 @@
 //! Answers "how fast is my cluster?" in half a minute, on one screen.
 //!
 //! Each round runs every load briefly, so that a slow moment of the machine shows as noise of all
-//! figures, and not as the result of one. Around the writes, the members' metrics tell what they
-//! have waited for.
+//! figures, and not as the result of one load. The members' metrics before and after the writes
+//! tell what the writes have waited for.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ pub(super) const WARM_UP: Duration = Duration::from_millis(200);
 
 const SYNC_METRIC: &str = "etcd_disk_wal_fsync_duration_seconds";
 const ROUND_TRIP_METRIC: &str = "etcd_network_peer_round_trip_time_seconds";
-/// A probe also waits for the CPU at both ends. The fastest ones show the network alone.
+/// A probe also waits for the CPU at both ends. The fastest probes show the network alone.
 const ROUND_TRIP_QUANTILE: f64 = 0.1;
 const CONNECT_TRIES: usize = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -78,18 +78,26 @@ pub(super) async fn run(
     }
     progress.end();
 
+    let evidence = evidence(server, &alone, &crowded).await;
+    results.bottleneck = Some(Bottleneck::of(evidence));
+    Ok(())
+}
+
+/// Condenses what was seen beside the writes of one client, and of many clients.
+async fn evidence(server: &Server, alone: &Seen, crowded: &Seen) -> Evidence {
     let client_round_trip_us = client_round_trip_us(server.endpoint(0)).await;
-    results.bottleneck = Some(Bottleneck::of(Evidence {
+    let is_local = client_round_trip_us == 0.0;
+
+    Evidence {
         write_us: median(&alone.latency_us),
         loaded_write_us: median(&crowded.latency_us),
         sync_us: typical(&alone.sync_us),
         loaded_sync_us: typical(&crowded.sync_us),
         round_trip_us: typical(&alone.peer_round_trip_us).unwrap_or(0.0) + client_round_trip_us,
-        machine_busy: typical(&crowded.machine_busy).filter(|_| client_round_trip_us == 0.0),
+        machine_busy: typical(&crowded.machine_busy).filter(|_| is_local),
         client_cores: typical(&crowded.client_cores),
         is_in_memory: server.is_in_memory(),
-    }));
-    Ok(())
+    }
 }
 
 fn progress_line(step: usize, steps: usize, plan: &Plan, load: Load) -> String {
@@ -147,7 +155,7 @@ impl Seen {
     }
 }
 
-/// The round trip to the farthest of the nearest peers that complete a quorum.
+/// Returns the round trip to the peer whose answer completes a quorum.
 fn quorum_round_trip_s(scrape: &Scrape) -> Option<f64> {
     let peers = scrape.distributions(ROUND_TRIP_METRIC, "To");
     let mut trips: Vec<f64> = peers
@@ -160,7 +168,7 @@ fn quorum_round_trip_s(scrape: &Scrape) -> Option<f64> {
     Some(trips[needed.checked_sub(1)?])
 }
 
-/// The fastest of a few TCP handshakes; 0 for an endpoint on this machine.
+/// Returns the time of the fastest of a few TCP handshakes, or 0 for an endpoint on this machine.
 async fn client_round_trip_us(endpoint: &str) -> f64 {
     let authority = endpoint.rsplit("://").next().unwrap_or_default();
     let addresses = lookup_host(authority.trim_end_matches('/')).await;

@@ -8,19 +8,19 @@ use crate::failover::Trial;
 use crate::load::{Kind, Load, Loads};
 use crate::measure::Sample;
 use crate::plots;
-use crate::report::figures::{Figures, Measure};
+use crate::report::figures::{Figures, Measure, PossibleFigure};
 use crate::report::page;
 use crate::servers::Description;
 
 #[derive(Default, Serialize)]
 pub(super) struct Results {
-    /// The report has them.
+    /// The report lists the servers itself, so the details leave them out.
     #[serde(skip)]
     pub servers: Vec<Description>,
     pub runs: Vec<Sample>,
     pub comparisons: Vec<Comparison>,
     pub failovers: Vec<Trial>,
-    /// Only after the overview.
+    /// Only the overview finds the bottleneck.
     pub bottleneck: Option<Bottleneck>,
 }
 
@@ -67,12 +67,12 @@ const OF_A_TRIAL: &[Reading<Trial>] = &[
     }),
 ];
 
-/// These two are of all trials together.
+/// The longest gap and the errors are measures of all trials together.
 const LONGEST_GAP: Measure = Measure::cost("longest-gap", "µs");
 const ERRORS: Measure = Measure::cost("errors", "");
 
-/// The names and units of the figures that these loads can have.
-pub(super) fn possible_figures(loads: &Loads, clients: Option<u32>) -> Vec<(String, &'static str)> {
+/// Returns the figures that these loads can have.
+pub(super) fn possible_figures(loads: &Loads, clients: Option<u32>) -> Vec<PossibleFigure> {
     let mut possible = Vec::new();
     for load in loads.iter() {
         let measures: Vec<Measure> = match load.kind {
@@ -88,8 +88,7 @@ pub(super) fn possible_figures(loads: &Loads, clients: Option<u32>) -> Vec<(Stri
         };
 
         let subject = Load { clients, ..*load }.to_string();
-        let named = |measure: &Measure| (measure.name_for(&subject), measure.unit);
-        possible.extend(measures.iter().map(named));
+        possible.extend(measures.iter().map(|it| it.possible_for(&subject)));
     }
     possible
 }
@@ -101,16 +100,7 @@ impl Results {
             add(&mut figures, &run.server, &run.load, OF_A_RUN, run);
         }
 
-        let mut series: Vec<Vec<&Trial>> = Vec::new();
-        for trial in &self.failovers {
-            let is_like =
-                |first: &Trial| first.fault == trial.fault && first.server == trial.server;
-            match series.iter_mut().find(|trials| is_like(trials[0])) {
-                Some(trials) => trials.push(trial),
-                None => series.push(vec![trial]),
-            }
-        }
-        for trials in series {
+        for trials in self.series() {
             let server = &trials[0].server;
             let fault = trials[0].fault.to_string();
             for trial in &trials {
@@ -123,6 +113,20 @@ impl Results {
             figures.add(server, &fault, ERRORS, errors as f64);
         }
         figures
+    }
+
+    /// Groups the trials by their fault and server. No group is empty.
+    fn series(&self) -> Vec<Vec<&Trial>> {
+        let mut series: Vec<Vec<&Trial>> = Vec::new();
+        for trial in &self.failovers {
+            let is_like =
+                |first: &Trial| first.fault == trial.fault && first.server == trial.server;
+            match series.iter_mut().find(|trials| is_like(trials[0])) {
+                Some(trials) => trials.push(trial),
+                None => series.push(vec![trial]),
+            }
+        }
+        series
     }
 
     pub(super) fn failures(&self) -> Vec<String> {

@@ -16,7 +16,7 @@ use crate::load::{self, Kind, Load, Loads};
 use crate::measure::Sample;
 use crate::progress::Progress;
 use crate::report::{Outcome, RUNS_FOR_NOISE, Report};
-use crate::servers::{Description, Servers};
+use crate::servers::{Description, Server, Servers};
 use crate::tally::Plan;
 use crate::{drive, table};
 
@@ -59,51 +59,85 @@ impl Rounds<'_> {
     }
 
     async fn measure_all(self, servers: &mut Servers, results: &mut Results) -> Result<()> {
-        let is_text = self.report.is_text();
+        // The overview's loads come first in the list.
+        let overview_length = if self.loads.has_overview() {
+            load::OVERVIEW.len()
+        } else {
+            0
+        };
 
-        // Two servers get the overview's loads as any others, with a comparison of each.
+        // Two servers get the overview's loads like any other loads, with a comparison of each.
         let mut done = 0;
         if self.loads.has_overview() && servers.len() == 1 {
-            let plan = self.plan(overview::DURATION, overview::WARM_UP);
-            let runs = self.arguments.runs.unwrap_or(RUNS_FOR_NOISE);
-            overview::run(servers.get(0), &plan, runs, results).await?;
-            if is_text {
-                print!("{}", overview::text(results));
-            }
-            done = load::OVERVIEW.len();
+            self.measure_overview(servers.get(0), results).await?;
+            done = overview_length;
         }
 
         for (number, load) in self.loads.iter().enumerate().skip(done) {
             if let Kind::Failover(fault) = load.kind {
-                let trials = if load.kind.needs_isolation() {
-                    self.fail_isolated(fault, &mut results.servers).await?
-                } else {
-                    self.fail(fault, servers).await?
-                };
-                if is_text {
-                    table::print_failovers(&trials);
-                }
-                results.failovers.extend(trials);
+                self.measure_failover(fault, servers, results).await?;
                 continue;
             }
 
-            let plan = if self.loads.has_overview() && number < load::OVERVIEW.len() {
+            let plan = if number < overview_length {
                 self.plan(overview::DURATION, overview::WARM_UP)
             } else {
                 self.plan(DURATION, WARM_UP)
             };
-            let samples = self.in_turn(*load, servers, &plan).await?;
-            let comparison = (servers.len() == 2).then(|| Comparison::of(&samples));
-            if is_text {
-                table::print(&samples, comparison.as_ref());
-            }
-            results.runs.extend(samples);
-            results.comparisons.extend(comparison);
+            self.measure_load(*load, &plan, servers, results).await?;
         }
         Ok(())
     }
 
-    /// The two times apply unless flags give others.
+    async fn measure_overview(self, server: &Server, results: &mut Results) -> Result<()> {
+        let plan = self.plan(overview::DURATION, overview::WARM_UP);
+        let runs = self.arguments.runs.unwrap_or(RUNS_FOR_NOISE);
+        overview::run(server, &plan, runs, results).await?;
+
+        if self.report.is_text() {
+            print!("{}", overview::text(results));
+        }
+        Ok(())
+    }
+
+    async fn measure_failover(
+        self,
+        fault: Fault,
+        servers: &mut Servers,
+        results: &mut Results,
+    ) -> Result<()> {
+        let trials = if Kind::Failover(fault).needs_isolation() {
+            self.fail_isolated(fault, &mut results.servers).await?
+        } else {
+            self.fail(fault, servers).await?
+        };
+
+        if self.report.is_text() {
+            table::print_failovers(&trials);
+        }
+        results.failovers.extend(trials);
+        Ok(())
+    }
+
+    async fn measure_load(
+        self,
+        load: Load,
+        plan: &Plan,
+        servers: &mut Servers,
+        results: &mut Results,
+    ) -> Result<()> {
+        let samples = self.in_turn(load, servers, plan).await?;
+        let comparison = (servers.len() == 2).then(|| Comparison::of(&samples));
+
+        if self.report.is_text() {
+            table::print(&samples, comparison.as_ref());
+        }
+        results.runs.extend(samples);
+        results.comparisons.extend(comparison);
+        Ok(())
+    }
+
+    /// Plans the runs of a load. `--duration` and `--warm-up` override the two times.
     fn plan(self, duration: Duration, warm_up: Duration) -> Plan {
         let arguments = self.arguments;
         Plan {
@@ -165,7 +199,8 @@ impl Rounds<'_> {
         Ok(trials)
     }
 
-    /// Runs the trials on members with their own networks or disks, and adds those to `described`.
+    /// Runs the trials on new servers, whose members have their own networks or disks. Adds these
+    /// servers to `described`.
     async fn fail_isolated(
         self,
         fault: Fault,
