@@ -87,7 +87,7 @@ cargo xtask <command>
                    Kubernetes, for an hour (needs Go and micromamba)
   program-test     run PostgreSQL, systemd, buildah, OpenVPN, strace, the node exporter and rsyslog in pods
   add-ons [--only NAME]  run cert-manager, Kyverno, Flux, Velero, Cilium and the other add-ons of
-                   docs/guide/add-ons.md; compare DNS with CoreDNS and Ingresses with nginx (needs Go and micromamba)
+                   docs/reference/add-ons.md; compare DNS with CoreDNS and Ingresses with nginx (needs Go and micromamba)
   kubelet-test     follow docs/guide/kubelet.md with a stock kubelet, kube-proxy and containerd (needs Go and micromamba)
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
