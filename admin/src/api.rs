@@ -6,8 +6,8 @@ use anyhow::{Context, Result};
 use kontiki_rules::text::escaped;
 use kube::Client;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::kubeconfig::{self, Chosen};
 
@@ -94,6 +94,21 @@ impl std::error::Error for Failure {}
 
 pub async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
     send(client, http::Request::get(path), Vec::new()).await
+}
+
+/// Lists all objects of a collection, which is named as for [`collection_path`].
+pub async fn list<K: DeserializeOwned>(
+    client: &Client,
+    collection: &str,
+    namespace: &str,
+) -> Result<Vec<K>, Failure> {
+    #[derive(Deserialize)]
+    struct List<K> {
+        items: Vec<K>,
+    }
+
+    let list: List<K> = get(client, &collection_path(collection, namespace)).await?;
+    Ok(list.items)
 }
 
 pub async fn post<T: DeserializeOwned>(

@@ -9,15 +9,16 @@ mod plan;
 
 use anyhow::{Context as _, Result, bail};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kontiki_admin::api::{self, list};
 use kontiki_admin::confirm::Confirm;
+use kontiki_admin::net;
 use kontiki_admin::text::print;
-use kontiki_admin::{api, net};
 use kontiki_rules::text::escaped;
 use kube::Client;
 
 use self::moving::Mover;
 use self::plan::Plan;
-use crate::commands::inspect::status::volumes::{list, stored_on};
+use crate::commands::inspect::status::volumes::stored_on;
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]

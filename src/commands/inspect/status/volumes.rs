@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result};
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_admin::api::{self, Failure};
+use kontiki_admin::api::{self, Failure, list};
 use kontiki_admin::text::{age, size, titled_table};
 use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kontiki_rules::local_volumes::{
@@ -20,8 +20,7 @@ use kontiki_rules::local_volumes::{
 };
 use kontiki_rules::text::escaped;
 use kube::{Client, ResourceExt as _};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::time::timeout;
 
 use super::report::NodeRow;
@@ -61,21 +60,6 @@ struct KeptVolume {
 struct Inventory {
     volumes: Vec<PersistentVolume>,
     nodes: Vec<Node>,
-}
-
-/// Lists all objects of a collection such as `v1/pods`.
-pub async fn list<K: DeserializeOwned>(
-    client: &Client,
-    collection: &str,
-    namespace: &str,
-) -> Result<Vec<K>, Failure> {
-    #[derive(Deserialize)]
-    struct List<K> {
-        items: Vec<K>,
-    }
-
-    let list: List<K> = api::get(client, &api::collection_path(collection, namespace)).await?;
-    Ok(list.items)
 }
 
 /// Returns the path under which the API server proxies a node's `/volumes`.

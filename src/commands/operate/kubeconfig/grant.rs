@@ -10,8 +10,6 @@ use kube::api::ObjectMeta;
 use kube::{Client, ResourceExt as _};
 use serde_json::Value;
 
-use crate::commands::inspect::status::volumes::list;
-
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 pub struct Grant<'a> {
@@ -31,7 +29,7 @@ impl Grant<'_> {
 
         let wanted = self.binding();
         let collection = format!("{RBAC}/v1/rolebindings");
-        let bindings: Vec<RoleBinding> = list(client, &collection, self.namespace).await?;
+        let bindings: Vec<RoleBinding> = api::list(client, &collection, self.namespace).await?;
         let existing = bindings
             .iter()
             .find(|it| it.role_ref == wanted.role_ref && it.subjects == wanted.subjects);

@@ -7,13 +7,13 @@
 use anyhow::{Result, anyhow};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::api::storage::v1::StorageClass;
-use kontiki_admin::api;
+use kontiki_admin::api::{self, list};
 use kontiki_rules::local_volumes::{directory_of, forbids_keeping};
 use kube::Client;
 use serde_json::Value;
 
 use super::plan::{Plan, is_wanted};
-use crate::commands::inspect::status::volumes::{list, path_on, stored_everywhere};
+use crate::commands::inspect::status::volumes::{path_on, stored_everywhere};
 
 /// A directory on a node that holds a copy of the volume.
 struct Location {

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use futures::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 use http::header::CONTENT_TYPE;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
-use kontiki_admin::api::{self, Failure};
+use kontiki_admin::api::{self, Failure, list};
 use kontiki_admin::text::{print, size};
 use kontiki_rules::annotations::VOLUME_USED;
 use kontiki_rules::local_volumes::{
@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use super::leftovers;
 use super::plan::{Plan, needs, node_name};
-use crate::commands::inspect::status::volumes::{list, stored_on};
+use crate::commands::inspect::status::volumes::stored_on;
 
 /// The hold is renewed three times within the time after which the controller ends a move.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
