@@ -1,5 +1,10 @@
 //! Thin edges that several features share: directories, files, calls to plugins and facts about the
 //! machine.
+//!
+//! The agent has two async workers, so a call that waits for a disk, a device or a server goes to
+//! the blocking pool, through [`spawn_blocking`] or a wrapper of it. Calls that the kernel answers
+//! from memory may stay on a worker: those on `/proc`, on cgroups and in the run directory, and
+//! `statvfs` of the data directory.
 
 pub(crate) mod clock;
 pub(crate) mod confined;
@@ -42,6 +47,19 @@ pub(crate) async fn blocking<T: Send + 'static>(
     spawn_blocking(work)
         .await
         .unwrap_or_else(|error| Err(error.to_string()))
+}
+
+/// Runs `work` for `path` on the blocking pool. Once the work has started, it goes on even if the
+/// future is dropped.
+///
+/// # Errors
+/// If `work` panics, or the runtime shuts down before it starts.
+pub(crate) async fn blocking_at<T: Send + 'static>(
+    path: &Path,
+    work: impl FnOnce(&Path) -> T + Send + 'static,
+) -> io::Result<T> {
+    let path = path.to_owned();
+    Ok(spawn_blocking(move || work(&path)).await?)
 }
 
 /// Puts the path before the message, and keeps the kind.

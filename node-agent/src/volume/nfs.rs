@@ -27,7 +27,7 @@ pub(crate) use self::share::Share;
 use super::program::{self, ProgramError};
 use crate::io::directory::{component, is_mounted};
 use crate::io::files::Files;
-use crate::io::with_path;
+use crate::io::{blocking_at, spawn_blocking, with_path};
 use crate::limits::{NFS_CALL_TIMEOUT, NFS_MOUNT_TIMEOUT};
 
 /// Where `mount` looks for the helper.
@@ -36,7 +36,7 @@ const HELPERS: [&str; 2] = ["/sbin/mount.nfs", "/usr/sbin/mount.nfs"];
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NfsError {
     #[error(transparent)]
-    MountPoint(io::Error),
+    MountPoint(#[from] io::Error),
     #[error("the NFS server {0:?} is neither a host name nor an IP address")]
     Server(String),
     #[error("the node cannot resolve the NFS server {0}: {1}")]
@@ -56,17 +56,12 @@ pub(crate) async fn mount(
 ) -> Result<PathBuf, NfsError> {
     let source = share.source()?;
     let target = files.shares_dir().join(pod_uid).join(volume);
-    if is_mounted(&target) {
+    if blocking_at(&target, is_mounted).await? {
         return Ok(target);
     }
+    blocking_at(&target, make_mount_point).await??;
 
-    let created = std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&target);
-    created.map_err(|error| NfsError::MountPoint(with_path(&target, error)))?;
-
-    let has_helper = HELPERS.iter().any(|helper| Path::new(helper).exists());
+    let has_helper = spawn_blocking(has_helper).await.map_err(io::Error::from)?;
     let attempts = if has_helper {
         vec![share.helper_options()]
     } else {
@@ -85,7 +80,7 @@ pub(crate) async fn mount(
         )
         .await;
         // Whatever the program says: a pod must never write to the bare mount point.
-        if is_mounted(&target) {
+        if blocking_at(&target, is_mounted).await? {
             return Ok(target);
         }
         errors.push(
@@ -102,6 +97,18 @@ pub(crate) async fn mount(
         format!(". Unless the server offers NFSv4, {INSTALL}")
     };
     Err(NfsError::Mount(source, errors.join("; ") + &hint))
+}
+
+fn make_mount_point(path: &Path) -> io::Result<()> {
+    let created = std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path);
+    created.map_err(|error| with_path(path, error))
+}
+
+fn has_helper() -> bool {
+    HELPERS.iter().any(|helper| Path::new(helper).exists())
 }
 
 async fn kernel_options(share: &Share) -> Result<Vec<String>, NfsError> {
@@ -127,17 +134,22 @@ pub(crate) async fn unmount(files: &Files, pod_uid: &str) -> io::Result<()> {
         return Ok(());
     };
     let dir = files.shares_dir().join(name);
-    let entries = match std::fs::read_dir(&dir) {
+    let targets = match blocking_at(&dir, mount_points).await? {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
+        targets => targets?,
     };
 
-    for entry in entries {
-        let target = entry?.path();
+    for target in targets {
         detach(target.clone(), NFS_CALL_TIMEOUT).await?;
-        std::fs::remove_dir(target)?;
+        spawn_blocking(move || std::fs::remove_dir(target)).await??;
     }
-    std::fs::remove_dir(dir)
+    spawn_blocking(move || std::fs::remove_dir(dir)).await?
+}
+
+/// Lists a pod's mount points without looking at what is mounted on them.
+fn mount_points(pod_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(pod_dir)?;
+    entries.map(|entry| Ok(entry?.path())).collect()
 }
 
 /// The mount point is free at once, but the call goes on to close the session with the server. So
@@ -166,5 +178,35 @@ async fn run(command: &mut Command, deadline: Instant) -> Result<(), String> {
         Ok(_) => Ok(()),
         Err(ProgramError::Timeout(_)) => Err("the server does not respond".to_owned()),
         Err(error) => Err(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The pool's only thread is kept busy, so only the async worker could remove the directory.
+    #[test]
+    fn mount_points_are_not_removed_on_an_async_worker() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files::new(dir.path().join("data"), dir.path().join("run"));
+        let pod_dir = files.shares_dir().join("uid");
+        std::fs::create_dir_all(&pod_dir).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .max_blocking_threads(1)
+            .build()
+            .unwrap();
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        runtime.spawn_blocking(move || released.recv());
+
+        runtime.block_on(async move {
+            let mut unmounting = Box::pin(unmount(&files, "uid"));
+            assert!(futures::poll!(&mut unmounting).is_pending());
+            assert!(pod_dir.exists());
+
+            drop(release);
+            unmounting.await.unwrap();
+            assert!(!pod_dir.exists());
+        });
     }
 }
