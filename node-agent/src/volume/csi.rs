@@ -45,7 +45,7 @@ pub use self::volume::CsiVolume;
 use crate::client::outage::warn_unless_outage;
 use crate::client::pod_api::PodApi;
 use crate::io::files::Files;
-use crate::io::with_path;
+use crate::io::{blocking_at, with_path};
 use crate::keyed_lock::KeyedLock;
 use crate::limits::{CSI_ATTACH_TIMEOUT, CSI_POLL_INTERVAL, TOKEN_LIFETIME_S};
 
@@ -142,7 +142,7 @@ impl Csi {
         }
 
         if let Some(staging) = &record.staging {
-            create_private(staging)?;
+            blocking_at(staging, create_private).await??;
             publish.staging_target_path = staging.display().to_string();
             let PublishRequest {
                 volume_id,
@@ -165,7 +165,7 @@ impl Csi {
         }
 
         // The driver creates the mount point itself.
-        create_private(&record.target.with_file_name(""))?;
+        blocking_at(&record.target.with_file_name(""), create_private).await??;
         driver.call("NodePublishVolume", publish).await?;
 
         let group = match access {
@@ -295,7 +295,7 @@ impl Csi {
 
     async fn unmount_at(&self, record: &Record, method: &str, path: &Path) -> Result<(), CsiError> {
         // Without it the driver was never called, and may reject a volume that it does not know.
-        if !path.with_file_name("").exists() {
+        if !blocking_at(&path.with_file_name(""), Path::exists).await? {
             return Ok(());
         }
 
@@ -307,14 +307,11 @@ impl Csi {
 
         // Other failures do not matter: a directory may be gone, or hold the pod's other volumes.
         let pod_dir = self.kubelet_dir.join("pods").join(&record.pod_uid);
-        for dir in path
-            .ancestors()
-            .take(2)
-            .chain(path.ancestors().filter(|dir| dir.starts_with(&pod_dir)))
-        {
-            if remove_mount_point(dir)
-                .is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy)
-            {
+        let of_pod = path.ancestors().filter(|dir| dir.starts_with(&pod_dir));
+        let dirs: Vec<&Path> = path.ancestors().take(2).chain(of_pod).collect();
+        for dir in dirs {
+            let removed = blocking_at(dir, remove_mount_point).await?;
+            if removed.is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
                 return Err(CsiError::StillMounted(dir.to_owned(), method.to_owned()));
             }
         }

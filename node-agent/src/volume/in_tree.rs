@@ -25,10 +25,11 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 
+use self::file_system::is_mounted;
 pub(crate) use self::volume::InTreeVolume;
 use self::volume::Kind;
 use super::program::ProgramError;
-use crate::io::directory::is_mounted;
+use crate::io::blocking_at;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InTreeError {
@@ -141,9 +142,9 @@ impl Plugin {
     /// Returns the block device of a volume without a file system.
     pub(super) async fn map(&self, request: &Request<'_>) -> Result<PathBuf, InTreeError> {
         let device = self.connect(request).await?;
-        if !request.staging.exists() {
+        if !blocking_at(request.staging, Path::exists).await? {
             scsi::check_unused(&device).await?;
-            file_system::make_mount_point(request.staging)?;
+            file_system::make_mount_point(request.staging).await?;
         }
         Ok(device)
     }
@@ -158,14 +159,14 @@ impl Plugin {
     }
 
     pub(super) async fn publish(&self, request: &Request<'_>) -> Result<(), InTreeError> {
-        if is_mounted(request.target) {
+        if is_mounted(request.target).await? {
             return Ok(());
         }
         if let Self::Flex(driver) = self {
             return driver.publish(request).await;
         }
 
-        if !is_mounted(request.staging) {
+        if !is_mounted(request.staging).await? {
             let device = self.connect(request).await?;
             file_system::stage(&device, request).await?;
         }
@@ -179,11 +180,11 @@ impl Plugin {
         }
 
         // Up to the pod's directory, unless it has other volumes.
-        let _ = target
-            .ancestors()
-            .skip(1)
-            .take(3)
-            .try_for_each(std::fs::remove_dir);
+        let remove_parents = |target: &Path| {
+            let mut parents = target.ancestors().skip(1).take(3);
+            parents.try_for_each(std::fs::remove_dir)
+        };
+        let _ = blocking_at(target, remove_parents).await?;
         Ok(())
     }
 
@@ -191,25 +192,25 @@ impl Plugin {
     pub(super) async fn unstage(&self, staging: &Path) -> Result<(), InTreeError> {
         let directory = staging.with_file_name("");
         // Unlike the mount point, it stays until the volume is released.
-        let was_staged = directory.exists();
+        let was_staged = blocking_at(&directory, Path::exists).await?;
 
         match self {
             Self::Iscsi(lun) => {
                 file_system::unmount(staging).await?;
-                scsi::remove(lun.disks(), was_staged).await?;
+                scsi::remove(lun, was_staged).await?;
                 lun.log_out().await?;
             }
             // A disk that was refused may be one of the node's own.
             Self::Fc(_) if !was_staged => {}
             Self::Fc(lun) => {
                 file_system::unmount(staging).await?;
-                scsi::remove(lun.disks(), was_staged).await?;
+                scsi::remove(lun, was_staged).await?;
             }
             Self::Flex(driver) => driver.unstage(staging, was_staged).await?,
             Self::Local(_) => file_system::unmount(staging).await?,
         }
 
-        let _ = std::fs::remove_dir(directory);
+        let _ = file_system::remove_dir(&directory).await;
         Ok(())
     }
 }

@@ -26,6 +26,7 @@ use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::{Note, Recorder};
 use crate::device::Devices;
 use crate::device::claims::Registration;
+use crate::io::blocking_at;
 use crate::io::grpc::{self, CallError};
 use crate::limits::{
     API_RETRY_MAX, CSI_ANNOUNCE_INTERVAL, CSI_CALL_TIMEOUT, CSI_POLL_INTERVAL,
@@ -115,7 +116,7 @@ impl Csi {
     pub(crate) async fn follow_drivers(&self, recorder: &Recorder, devices: &Arc<Devices>) {
         // The manifests of drivers mount these.
         for dir in ["plugins_registry", "plugins", "pods"].map(|name| self.kubelet_dir.join(name)) {
-            if let Err(error) = super::create_private(&dir) {
+            if let Err(error) = blocking_at(&dir, super::create_private).await.flatten() {
                 tracing::warn!(
                     error = error.to_string(),
                     "cannot create a directory for CSI drivers"
@@ -143,6 +144,7 @@ impl Csi {
             let result = result.unwrap_or(Err(CsiError::RegistrationTimeout));
             (registrar, result.map_err(|error| error.to_string()))
         };
+        let registry = self.kubelet_dir.join("plugins_registry");
         let mut polls = interval(CSI_POLL_INTERVAL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -154,7 +156,9 @@ impl Csi {
         loop {
             tokio::select! {
                 _ = polls.tick() => {
-                    let present = registrars(&self.kubelet_dir.join("plugins_registry"));
+                    let Ok(present) = blocking_at(&registry, registrars).await else {
+                        continue;
+                    };
                     results.retain(|registrar, _| present.contains(registrar));
                     for registrar in present {
                         let is_due = results.get(&registrar).is_none_or(Result::is_err);

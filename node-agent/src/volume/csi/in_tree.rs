@@ -1,7 +1,9 @@
 //! Records and attaches the volumes of [in-tree plugins](crate::volume::in_tree).
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Pod;
@@ -11,6 +13,7 @@ use kube::ResourceExt as _;
 
 use super::records::{Record, Records};
 use super::{Access, Csi, CsiError, Mounted};
+use crate::io::blocking_at;
 use crate::io::directory::component;
 use crate::io::files::Files;
 use crate::volume::in_tree::{InTreeError, InTreeVolume, Plugin, Request};
@@ -62,7 +65,7 @@ impl Csi {
         }
 
         let _volume = self.volumes.lock(record.lock_key()).await;
-        if is_staged_otherwise(&plugin, &self.records) {
+        if is_staged_otherwise(&plugin, &self.records).await? {
             return Err(InTreeError::OtherSession.into());
         }
 
@@ -100,7 +103,8 @@ impl Csi {
 
 /// Releases all in-tree volumes of a node whose agent and pods have stopped.
 pub(crate) async fn release_in_tree(files: &Files) -> Result<(), CsiError> {
-    let records = Records::open(files.csi_records())?;
+    let path = files.csi_records();
+    let records = Arc::new(blocking_at(&path, |path| Records::open(path.to_owned())).await??);
     for record in records.find(|_| true) {
         let Some(plugin) = &record.plugin else {
             continue;
@@ -108,7 +112,11 @@ pub(crate) async fn release_in_tree(files: &Files) -> Result<(), CsiError> {
 
         // One target that is away must not keep the volumes of the others mounted.
         match release(plugin, &record, &records).await {
-            Ok(()) => records.set(record, false)?,
+            Ok(()) => {
+                let records = Arc::clone(&records);
+                let forgetting = crate::io::spawn_blocking(move || records.set(record, false));
+                forgetting.await.map_err(io::Error::from)??;
+            }
             Err(error) => tracing::warn!(%error, volume = record.handle, "cannot release a volume"),
         }
     }
@@ -121,11 +129,15 @@ pub(super) async fn release(
     records: &Records,
 ) -> Result<(), InTreeError> {
     plugin.unpublish(&record.target).await?;
-    match records.sole_staging(record) {
-        // A pod that has only waited must leave the disk to its user.
-        Some(staging) if !is_staged_otherwise(plugin, records) => plugin.unstage(staging).await,
-        _ => Ok(()),
+
+    let Some(staging) = records.sole_staging(record) else {
+        return Ok(());
+    };
+    // A pod that has only waited must leave the disk to its user.
+    if is_staged_otherwise(plugin, records).await? {
+        return Ok(());
     }
+    plugin.unstage(staging).await
 }
 
 /// The mount point that the node's pods share.
@@ -151,17 +163,22 @@ fn staging(
 
 /// Whether the disk is in use through other portals or another initiator. A record alone does not
 /// count: any pod can name a LUN to which it cannot log in.
-fn is_staged_otherwise(plugin: &Plugin, records: &Records) -> bool {
+async fn is_staged_otherwise(plugin: &Plugin, records: &Records) -> io::Result<bool> {
     let rivals = records.find(|other| {
         other
             .plugin
             .as_ref()
             .is_some_and(|it| it.collides_with(plugin))
     });
-    rivals
-        .into_iter()
-        .filter_map(|rival| rival.staging)
-        .any(|staging| staging.exists())
+
+    for rival in rivals {
+        if let Some(staging) = rival.staging
+            && blocking_at(&staging, Path::exists).await?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 #[cfg(test)]
@@ -205,8 +222,9 @@ mod tests {
             record
         }
 
-        fn refuses(&self, record: &Record) -> bool {
-            is_staged_otherwise(record.plugin.as_ref().unwrap(), &self.records)
+        async fn refuses(&self, record: &Record) -> bool {
+            let plugin = record.plugin.as_ref().unwrap();
+            is_staged_otherwise(plugin, &self.records).await.unwrap()
         }
     }
 
@@ -216,12 +234,13 @@ mod tests {
         let waiting = node.reserve(&["a", "b"]).await;
         let elsewhere = node.reserve(&["c"]).await;
         let owner = node.reserve(&["a"]).await;
-        assert!(!node.refuses(&owner));
+        assert!(!node.refuses(&owner).await);
         assert_ne!(owner.staging, elsewhere.staging);
 
         std::fs::create_dir_all(owner.staging.as_ref().unwrap()).unwrap();
-        assert!(node.refuses(&waiting));
-        assert!(!node.refuses(&owner) && !node.refuses(&elsewhere));
+        assert!(node.refuses(&waiting).await);
+        assert!(!node.refuses(&owner).await);
+        assert!(!node.refuses(&elsewhere).await);
     }
 
     #[tokio::test]

@@ -6,7 +6,8 @@ use k8s_openapi::api::core::v1::FCVolumeSource;
 use serde::{Deserialize, Serialize};
 
 use super::InTreeError;
-use super::scsi::{self, Disks};
+use super::scsi::{self, Disks, ScsiLun};
+use crate::io::spawn_blocking;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Lun {
@@ -36,33 +37,15 @@ impl Lun {
             Self::ById(wwids) => ("- - -".to_owned(), format!("the WWIDs {wwids:?}")),
         };
 
-        // An iSCSI session would gain LUNs that no pod has asked for, and then never end.
-        let iscsi_hosts = scsi::names("/sys/class/iscsi_host");
-        for host in scsi::names("/sys/class/scsi_host") {
-            if !iscsi_hosts.contains(&host)
-                && let Err(error) = scsi::scan(&host, pattern.clone()).await
-            {
+        for host in spawn_blocking(hosts_to_scan).await? {
+            if let Err(error) = scsi::scan(&host, pattern.clone()).await {
                 tracing::debug!(%error, "cannot scan a SCSI host");
             }
         }
 
         // Only the fabric knows how many paths there are.
-        let device = scsi::await_device(true, || self.disks()).await;
+        let device = scsi::await_device(self, true).await?;
         device.ok_or(InTreeError::NoDisk(name))
-    }
-
-    pub(super) fn disks(&self) -> Disks {
-        let directory = match self {
-            Self::ByPath { .. } => "/dev/disk/by-path",
-            Self::ById(_) => "/dev/disk/by-id",
-        };
-
-        let links = scsi::names(directory)
-            .into_iter()
-            .filter(|link| self.matches(link));
-        links
-            .filter_map(|link| scsi::resolve(format!("{directory}/{link}")))
-            .collect()
     }
 
     fn matches(&self, link: &str) -> bool {
@@ -80,6 +63,31 @@ impl Lun {
                 .any(|wwid| link == format!("scsi-{}", wwid.replace(' ', "_"))),
         }
     }
+}
+
+impl ScsiLun for Lun {
+    fn disks(&self) -> Disks {
+        let directory = match self {
+            Self::ByPath { .. } => "/dev/disk/by-path",
+            Self::ById(_) => "/dev/disk/by-id",
+        };
+
+        let links = scsi::names(directory)
+            .into_iter()
+            .filter(|link| self.matches(link));
+        links
+            .filter_map(|link| scsi::resolve(format!("{directory}/{link}")))
+            .collect()
+    }
+}
+
+/// Lists the SCSI hosts, except for those of iSCSI: a session would gain LUNs that no pod has asked
+/// for, and then never end. Blocks.
+fn hosts_to_scan() -> Vec<String> {
+    let iscsi_hosts = scsi::names("/sys/class/iscsi_host");
+    let mut hosts = scsi::names("/sys/class/scsi_host");
+    hosts.retain(|host| !iscsi_hosts.contains(host));
+    hosts
 }
 
 #[cfg(test)]

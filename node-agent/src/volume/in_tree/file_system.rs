@@ -9,8 +9,7 @@ use rustix::fs::StatVfsMountFlags;
 use tokio::process::Command;
 
 use super::{InTreeError, InTreeVolume, Request, scsi};
-use crate::io::directory::is_mounted;
-use crate::io::{spawn_blocking, with_path};
+use crate::io::{blocking_at, directory, spawn_blocking, with_path};
 use crate::limits::{CSI_CALL_TIMEOUT, DISK_FORMAT_TIMEOUT};
 use crate::volume::program::{self, ProgramError};
 
@@ -40,7 +39,7 @@ pub(super) async fn stage(device: &Path, request: &Request<'_>) -> Result<(), In
         mount.args(["-o", &volume.mount_options.join(",")]);
     }
 
-    make_mount_point(request.staging)?;
+    make_mount_point(request.staging).await?;
     program::run(mount.args([device, request.staging]), CSI_CALL_TIMEOUT).await?;
     Ok(())
 }
@@ -49,14 +48,13 @@ pub(super) async fn stage(device: &Path, request: &Request<'_>) -> Result<(), In
 pub(super) async fn bind(request: &Request<'_>) -> Result<(), InTreeError> {
     let staging = request.staging;
     // A pod must never write to the bare mount point.
-    if !is_mounted(staging) {
+    if !is_mounted(staging).await? {
         return Err(with_path(staging, io::Error::other("nothing was mounted")).into());
     }
 
     // A pod that only reads may have come first.
-    let flags = rustix::fs::statvfs(staging)
-        .map_err(io::Error::from)?
-        .f_flag;
+    let status = blocking_at(staging, |staging| rustix::fs::statvfs(staging)).await?;
+    let flags = status.map_err(io::Error::from)?.f_flag;
     if flags.contains(StatVfsMountFlags::RDONLY) && !request.volume.is_read_only {
         let mut remount = Command::new("mount");
         program::run(
@@ -66,31 +64,43 @@ pub(super) async fn bind(request: &Request<'_>) -> Result<(), InTreeError> {
         .await?;
     }
 
-    make_mount_point(request.target)?;
-    rustix::mount::mount_bind(staging, request.target)
-        .map_err(|error| with_path(request.target, error.into()).into())
+    // Two jobs: if this future is dropped, a late mount must fail once the mount point is removed.
+    make_mount_point(request.target).await?;
+    let target = request.target.to_owned();
+    let mount = move |staging: &Path| rustix::mount::mount_bind(staging, target);
+    let mounted = blocking_at(staging, mount).await?;
+    mounted.map_err(|error| with_path(request.target, error.into()).into())
 }
 
 /// Unmounts at once rather than lazily, because the disk may go to another node next.
 pub(super) async fn unmount(path: &Path) -> Result<(), InTreeError> {
-    if is_mounted(path) {
+    if is_mounted(path).await? {
         program::run(Command::new("umount").arg(path), CSI_CALL_TIMEOUT).await?;
     }
 
     // This also drops the copies of the mount in other namespaces.
-    match std::fs::remove_dir(path) {
+    match remove_dir(path).await {
         // Files that a driver has left are not ours to delete, and must not hold up the pod.
         Err(error) if error.kind() == ErrorKind::ResourceBusy => Err(with_path(path, error).into()),
         _ => Ok(()),
     }
 }
 
-pub(super) fn make_mount_point(path: &Path) -> io::Result<()> {
-    let created = std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o750)
-        .create(path);
+pub(super) async fn is_mounted(path: &Path) -> io::Result<bool> {
+    blocking_at(path, directory::is_mounted).await
+}
+
+pub(super) async fn make_mount_point(path: &Path) -> io::Result<()> {
+    let mut builder = std::fs::DirBuilder::new();
+    builder.recursive(true).mode(0o750);
+
+    let created = blocking_at(path, move |path| builder.create(path)).await?;
     created.map_err(|error| with_path(path, error))
+}
+
+/// Removes a directory if it is empty, and nothing is mounted on it.
+pub(super) async fn remove_dir(path: &Path) -> io::Result<()> {
+    blocking_at(path, |path| std::fs::remove_dir(path)).await?
 }
 
 /// Returns the type of the file system.

@@ -12,8 +12,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::process::Command;
 
-use super::{InTreeError, Request, file_system};
-use crate::io::directory::{component, is_mounted};
+use super::file_system::{self, is_mounted};
+use super::{InTreeError, Request};
+use crate::io::directory::component;
+use crate::io::{blocking_at, spawn_blocking};
 use crate::limits::CSI_CALL_TIMEOUT;
 use crate::spec::spec_of;
 use crate::volume::program;
@@ -70,7 +72,8 @@ impl Driver {
             kubelet_dir.join(LOCAL_DRIVERS).join(&relative),
             usual.clone(),
         ];
-        let program = places.into_iter().find(|path| path.is_file());
+        let program =
+            spawn_blocking(move || places.into_iter().find(|path| path.is_file())).await?;
 
         let mut driver = Self {
             directory,
@@ -99,11 +102,11 @@ impl Driver {
     }
 
     pub(super) async fn publish(&self, request: &Request<'_>) -> Result<(), InTreeError> {
-        if self.attaches() && !is_mounted(request.staging) {
+        if self.attaches() && !is_mounted(request.staging).await? {
             self.stage(request).await?;
         }
 
-        file_system::make_mount_point(request.target)?;
+        file_system::make_mount_point(request.target).await?;
         let options = json!(mount_options(request)).to_string();
         match self
             .call("mount", &[&request.target.to_string_lossy(), &options])
@@ -113,7 +116,7 @@ impl Driver {
             Ok(None) => file_system::bind(request).await,
             Err(error) => {
                 // Otherwise the driver would be asked to unmount what it has never mounted.
-                let _ = std::fs::remove_dir(request.target);
+                let _ = file_system::remove_dir(request.target).await;
                 Err(error)
             }
         }
@@ -123,7 +126,7 @@ impl Driver {
         let options = json!(volume_options(request)).to_string();
         let attached = self.call("attach", &[&options, &self.node]).await?;
         let device = attached.and_then(|reply| reply.device).unwrap_or_default();
-        file_system::make_mount_point(request.staging)?;
+        file_system::make_mount_point(request.staging).await?;
 
         let arrived = self.call("waitforattach", &[&device, &options]).await?;
         let device = arrived.and_then(|reply| reply.device).unwrap_or(device);
@@ -139,7 +142,8 @@ impl Driver {
     }
 
     pub(super) async fn unpublish(&self, target: &Path) -> Result<(), InTreeError> {
-        if is_mounted(target) || target.symlink_metadata().is_ok() {
+        let exists = |target: &Path| target.symlink_metadata().is_ok();
+        if is_mounted(target).await? || blocking_at(target, exists).await? {
             self.call("unmount", &[&target.to_string_lossy()]).await?;
         }
         file_system::unmount(target).await
@@ -150,7 +154,7 @@ impl Driver {
         staging: &Path,
         was_staged: bool,
     ) -> Result<(), InTreeError> {
-        if is_mounted(staging) {
+        if is_mounted(staging).await? {
             self.call("unmountdevice", &[&staging.to_string_lossy()])
                 .await?;
         }

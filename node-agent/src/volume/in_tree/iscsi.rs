@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
 use super::InTreeError;
-use super::scsi::{self, Disks, attribute, names};
+use super::scsi::{self, Disks, ScsiLun, attribute, names};
+use crate::io::spawn_blocking;
 use crate::limits::{CSI_CALL_TIMEOUT, ISCSI_PORTALS_MAX};
 use crate::volume::program::{self, ProgramError};
 
@@ -39,6 +40,7 @@ pub(crate) struct Lun {
     initiator_name: Option<String>,
 }
 
+#[derive(Clone)]
 struct Session {
     id: String,
     portal: String,
@@ -109,57 +111,61 @@ impl Lun {
         let iface = self.session_iface();
 
         if let Some(initiator) = &self.initiator_name
-            && !has_session(&iface)
+            && !has_session(&iface).await?
         {
             self.clone_iface(&iface, initiator).await?;
         }
 
+        let existing = self.read(Self::sessions).await?;
         let mut logins = Vec::new();
         for portal in &self.portals {
-            if !self
-                .sessions()
-                .iter()
-                .any(|session| session.portal == *portal)
-            {
+            if !existing.iter().any(|session| session.portal == *portal) {
                 logins.push(log_in(self.node(portal, &iface), &settings));
             }
         }
-        for error in join_all(logins).await.into_iter().filter_map(Result::err) {
-            if self.sessions().is_empty() {
+        let outcomes = join_all(logins).await;
+
+        let sessions = self.read(Self::sessions).await?;
+        for error in outcomes.into_iter().filter_map(Result::err) {
+            if sessions.is_empty() {
                 return Err(error);
             }
             tracing::warn!(%error, iqn = self.iqn, "cannot log in to one of the target's portals");
         }
 
-        for host in self.sessions().iter().filter_map(Session::host) {
+        for host in self.read(Self::hosts).await? {
             scsi::scan(&host, format!("- - {}", self.number)).await?;
         }
 
-        let device = scsi::await_device(self.sessions().len() > 1, || self.disks()).await;
+        let device = scsi::await_device(self, sessions.len() > 1).await?;
         device.ok_or_else(|| InTreeError::NoDisk(self.name()))
-    }
-
-    pub(super) fn disks(&self) -> Disks {
-        self.sessions()
-            .iter()
-            .flat_map(|session| session.disks(Some(self.number)))
-            .collect()
     }
 
     /// Ends the sessions that have no disk left.
     pub(super) async fn log_out(&self) -> Result<(), InTreeError> {
         let iface = self.session_iface();
-        for session in self.sessions() {
-            if session.disks(None).is_empty() {
+        for session in self.read(Self::sessions).await? {
+            if session.is_idle().await? {
                 iscsiadm(&["-m", "session", "-r", &session.id], &["--logout"]).await?;
                 delete(&self.node(&session.portal, &iface)).await;
             }
         }
 
-        if self.initiator_name.is_some() && !has_session(&iface) {
+        if self.initiator_name.is_some() && !has_session(&iface).await? {
             delete(&["-m", "iface", "-I", &iface]).await;
         }
         Ok(())
+    }
+
+    /// Runs a method that reads sysfs on the blocking pool.
+    async fn read<T: Send + 'static>(&self, method: fn(&Self) -> T) -> Result<T, InTreeError> {
+        let lun = self.clone();
+        Ok(spawn_blocking(move || method(&lun)).await?)
+    }
+
+    /// Lists the SCSI hosts of the LUN's sessions.
+    fn hosts(&self) -> Vec<String> {
+        self.sessions().iter().filter_map(Session::host).collect()
     }
 
     /// Returns only the sessions of the LUN's iface: to another initiator, the same number may be
@@ -213,7 +219,22 @@ impl Lun {
     }
 }
 
+impl ScsiLun for Lun {
+    fn disks(&self) -> Disks {
+        self.sessions()
+            .iter()
+            .flat_map(|session| session.disks(Some(self.number)))
+            .collect()
+    }
+}
+
 impl Session {
+    /// Whether the session has no disk of any LUN.
+    async fn is_idle(&self) -> Result<bool, InTreeError> {
+        let session = self.clone();
+        Ok(spawn_blocking(move || session.disks(None).is_empty()).await?)
+    }
+
     fn host(&self) -> Option<String> {
         scsi::resolve(format!("{SESSIONS}/session{}/device/..", self.id))
     }
@@ -235,9 +256,10 @@ impl Session {
 }
 
 /// Targets of the same name share a cloned iface, whatever their portals are.
-fn has_session(iface: &str) -> bool {
-    let uses_it = |name: &String| attribute(format!("{SESSIONS}/{name}/ifacename")) == iface;
-    names(SESSIONS).iter().any(uses_it)
+async fn has_session(iface: &str) -> Result<bool, InTreeError> {
+    let iface = iface.to_owned();
+    let uses_it = move |name: &String| attribute(format!("{SESSIONS}/{name}/ifacename")) == iface;
+    Ok(spawn_blocking(move || names(SESSIONS).iter().any(uses_it)).await?)
 }
 
 async fn log_in(node: [&str; 8], settings: &[Setting<'_>]) -> Result<(), InTreeError> {

@@ -1,5 +1,8 @@
 //! SCSI disks in sysfs. A LUN has one disk, such as `sdb`, for each path to it, and `multipathd`
 //! may join them in a map.
+//!
+//! Reading sysfs can wait for a lock that a driver holds while its storage is away. So the
+//! functions that are not `async` belong on the blocking pool.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +14,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use super::InTreeError;
-use crate::io::{spawn_blocking, with_path};
+use crate::io::{blocking_at, spawn_blocking, with_path};
 use crate::limits::{CSI_CALL_TIMEOUT, CSI_POLL_INTERVAL, SCSI_DISK_TIMEOUT};
 use crate::volume::program;
 
@@ -21,6 +24,33 @@ const MULTIPATH_MODULE: &str = "/sys/module/dm_multipath";
 /// The kernel's names of block devices.
 pub(super) type Disks = BTreeSet<String>;
 
+/// A LUN of one of the transports.
+pub(super) trait ScsiLun: Clone + Send + Sync + 'static {
+    /// Lists the disks that the kernel has for the LUN. Blocks.
+    fn disks(&self) -> Disks;
+}
+
+/// The block devices of a LUN.
+struct Devices {
+    disks: Disks,
+    /// The name of the multipath map, if the disks are joined in a map.
+    map: Option<String>,
+    /// The disks that the map consists of.
+    paths: Disks,
+}
+
+impl Devices {
+    fn of(lun: &impl ScsiLun) -> Self {
+        let disks = lun.disks();
+        let map = multipath_map(&disks);
+        let paths = map
+            .iter()
+            .flat_map(|map| names(format!("{BLOCK}/{map}/slaves")))
+            .collect();
+        Self { disks, map, paths }
+    }
+}
+
 /// `pattern` is `CHANNEL TARGET LUN`, with `-` for all.
 pub(super) async fn scan(host: &str, pattern: String) -> Result<(), InTreeError> {
     write(format!("/sys/class/scsi_host/{host}/scan").into(), pattern).await
@@ -29,35 +59,40 @@ pub(super) async fn scan(host: &str, pattern: String) -> Result<(), InTreeError>
 /// Waits for a disk, and for the map if there may be several paths. Their disks appear one by one,
 /// and one that is mounted can no longer join the map.
 pub(super) async fn await_device(
+    lun: &impl ScsiLun,
     may_be_multipath: bool,
-    find: impl Fn() -> Disks,
-) -> Option<PathBuf> {
+) -> Result<Option<PathBuf>, InTreeError> {
     let deadline = Instant::now() + SCSI_DISK_TIMEOUT;
     loop {
-        let disks = find();
         let is_late = Instant::now() >= deadline;
-        let expects_map = may_be_multipath && Path::new(MULTIPATH_MODULE).exists();
+        let lun = lun.clone();
+        let find = move || usable_device(&lun.disks(), may_be_multipath && !is_late);
 
-        let single = disks.first().filter(|_| is_late || !expects_map).cloned();
-        let device = multipath_map(&disks).or(single).map(|name| device(&name));
-        let device = device.filter(|device| device.exists());
+        let device = spawn_blocking(find).await?;
         if device.is_some() || is_late {
-            return device;
+            return Ok(device);
         }
         sleep(CSI_POLL_INTERVAL).await;
     }
+}
+
+/// Returns the device of the disks' map. A single disk will do unless a map may still appear.
+fn usable_device(disks: &Disks, may_get_map: bool) -> Option<PathBuf> {
+    let name = match multipath_map(disks) {
+        Some(map) => map,
+        None if may_get_map && Path::new(MULTIPATH_MODULE).exists() => return None,
+        None => disks.first()?.clone(),
+    };
+    Some(device(&name)).filter(|device| device.exists())
 }
 
 /// Makes the kernel forget a LUN, whose number the array may give to another volume.
 ///
 /// A disk that is in use stays. If the agent has mounted it, that is an error: the file system is
 /// still alive somewhere, so no other node may get the volume.
-pub(super) async fn remove(disks: Disks, was_staged: bool) -> Result<(), InTreeError> {
-    let map = multipath_map(&disks);
-    let paths: Disks = map
-        .iter()
-        .flat_map(|map| names(format!("{BLOCK}/{map}/slaves")))
-        .collect();
+pub(super) async fn remove(lun: &impl ScsiLun, was_staged: bool) -> Result<(), InTreeError> {
+    let lun = lun.clone();
+    let Devices { disks, map, paths } = spawn_blocking(move || Devices::of(&lun)).await?;
 
     for name in disks.difference(&paths).chain(&map) {
         match check_unused(&device(name)).await {
@@ -76,7 +111,7 @@ pub(super) async fn remove(disks: Disks, was_staged: bool) -> Result<(), InTreeE
 
     for disk in disks.union(&paths) {
         let delete = PathBuf::from(format!("{BLOCK}/{disk}/device/delete"));
-        if delete.exists() {
+        if blocking_at(&delete, Path::exists).await? {
             write(delete, "1".to_owned()).await?;
         }
     }
