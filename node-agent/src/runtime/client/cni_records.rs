@@ -9,12 +9,13 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use kontiki_rules::network::Networks;
 
 use super::{Inner, Runtime};
+use crate::io::blocking_at;
 use crate::keyed_lock::KeyedLock;
 use crate::runtime::journal::state_dir;
 use crate::runtime::limits::CNI_RETRY_INTERVAL;
@@ -60,23 +61,13 @@ impl Runtime {
     /// Returns the uids of those that remain, with the reason.
     pub(crate) async fn disconnect_orphans(&self) -> Vec<(String, io::Error)> {
         let inner = &self.inner;
-        let entries = inner
-            .cni_records
-            .directory
-            .get()
-            .and_then(|directory| std::fs::read_dir(directory).ok());
-        let uids = entries.into_iter().flatten().flatten().filter_map(|entry| {
-            Some(
-                entry
-                    .file_name()
-                    .to_str()?
-                    .strip_suffix(".json")?
-                    .to_owned(),
-            )
-        });
+        let Some(directory) = inner.cni_records.directory.get() else {
+            return Vec::new();
+        };
+        let uids = blocking_at(directory, recorded_pods).await;
 
         let mut failures = Vec::new();
-        for uid in uids.collect::<Vec<_>>() {
+        for uid in uids.unwrap_or_default() {
             let is_orphan = || !state_dir(&inner.config.run_dir, &uid).exists();
             if !is_orphan() {
                 continue;
@@ -137,4 +128,13 @@ impl Inner {
     fn volatile_cni_record(&self, pod_uid: &str) -> PathBuf {
         state_dir(&self.config.run_dir, pod_uid).join(VOLATILE_NAME)
     }
+}
+
+/// Lists the uids of the pods that have a record in `directory`.
+fn recorded_pods(directory: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names
+        .filter_map(|name| Some(name.strip_suffix(".json")?.to_owned()))
+        .collect()
 }

@@ -26,6 +26,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::POD_INTERFACE;
+use crate::io::blocking_at;
 use crate::runtime::limits::CNI_TIMEOUT;
 use crate::runtime::plan::{BANDWIDTH_ANNOTATIONS, SandboxPlan};
 
@@ -77,17 +78,18 @@ impl Cni {
         } = plan;
         let names =
             format!("K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name};K8S_POD_UID={pod_uid}");
+        let configuration = blocking_at(&self.config_dir, read_configuration).await??;
         let mut attachment = Attachment {
             bin_dir: self.bin_dir.clone(),
             pod_uid: pod_uid.clone(),
             arguments: format!("IgnoreUnknown=1;{names};K8S_POD_INFRA_CONTAINER_ID={pod_uid}"),
-            plugins: plugins(&self.configuration()?, &capabilities(plan, placement)?),
+            plugins: plugins(&configuration, &capabilities(plan, placement)?),
             result: None,
             namespace: Some(named_namespace::path(pod_uid)),
         };
 
         attachment.save(record).await?;
-        let namespace = attachment.name_namespace(placement.shim_pid);
+        let namespace = attachment.name_namespace(placement.shim_pid).await;
         for plugin in attachment.plugins.clone() {
             let output = attachment.call("ADD", &plugin, &namespace).await?;
             attachment.result = Some(serde_json::from_slice(&output)?);
@@ -114,7 +116,7 @@ impl Cni {
 
     /// Undoes [`Cni::add`], if it was called. Without `shim_pid`, the pod's shim is gone.
     pub(in crate::runtime) async fn delete(record: &Path, shim_pid: Option<u32>) -> io::Result<()> {
-        let saved = match std::fs::read(record) {
+        let saved = match blocking_at(record, |record| std::fs::read(record)).await? {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             saved => saved?,
         };
@@ -122,7 +124,7 @@ impl Cni {
 
         // An empty path tells the plugins that the namespace is gone.
         let namespace = match &attachment.namespace {
-            Some(named) if named_namespace::exists(named) => named.clone(),
+            Some(named) if named_namespace::exists(named).await? => named.clone(),
             _ => shim_pid.map(namespace_of).unwrap_or_default(),
         };
 
@@ -134,42 +136,33 @@ impl Cni {
 
         // Even after a failure: the name would keep the pod's link and address in use.
         if let Some(named) = &attachment.namespace {
-            outcome = outcome.and(named_namespace::remove(named));
+            outcome = outcome.and(named_namespace::remove(named).await);
         }
-        outcome.and_then(|()| std::fs::remove_file(record))
+        outcome?;
+        blocking_at(record, |record| std::fs::remove_file(record)).await?
     }
 
-    /// Fails while no pod can be connected for lack of a configuration.
+    /// Fails while no pod can be connected for lack of a configuration. Blocks.
     pub(crate) fn check(&self) -> io::Result<()> {
-        self.configuration().map(drop)
+        read_configuration(&self.config_dir).map(drop)
     }
+}
 
-    /// The first file by name, as other runtimes choose it.
-    fn configuration(&self) -> io::Result<Value> {
-        let files = std::fs::read_dir(&self.config_dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path());
-        let first = files
-            .filter(|file| {
-                file.extension().is_some_and(|kind| {
-                    ["conflist", "conf", "json"]
-                        .iter()
-                        .any(|known| kind == *known)
-                })
-            })
-            .min();
+/// Reads the first file by name, as other runtimes do.
+fn read_configuration(dir: &Path) -> io::Result<Value> {
+    let is_configuration = |file: &PathBuf| {
+        let extension = file.extension().and_then(|extension| extension.to_str());
+        matches!(extension, Some("conflist" | "conf" | "json"))
+    };
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let files = entries.map(|entry| entry.path());
+    let Some(file) = files.filter(is_configuration).min() else {
+        let message = format!("{} has no configuration", dir.display());
+        return Err(io::Error::other(message));
+    };
 
-        let file = first.ok_or_else(|| {
-            io::Error::other(format!(
-                "{} has no configuration",
-                self.config_dir.display()
-            ))
-        })?;
-        serde_json::from_slice(&std::fs::read(&file)?)
-            .map_err(|error| io::Error::other(format!("{}: {error}", file.display())))
-    }
+    serde_json::from_slice(&std::fs::read(&file)?)
+        .map_err(|error| io::Error::other(format!("{}: {error}", file.display())))
 }
 
 fn namespace_of(pid: u32) -> PathBuf {
@@ -246,18 +239,18 @@ fn plugins(configuration: &Value, offered: &[(&str, Value)]) -> Vec<Value> {
 
 impl Attachment {
     /// Returns the path of the namespace for `CNI_NETNS`.
-    fn name_namespace(&mut self, shim_pid: u32) -> PathBuf {
+    async fn name_namespace(&mut self, shim_pid: u32) -> PathBuf {
         let unnamed = namespace_of(shim_pid);
         let Some(named) = self.namespace.clone() else {
             return unnamed;
         };
 
-        match named_namespace::create(&unnamed, &named) {
+        match named_namespace::create(&unnamed, &named).await {
             Ok(()) => named,
             // An agent without root cannot write there, and most plugins need no name.
             Err(error) => {
                 tracing::warn!(%error, path = %named.display(), "cannot name a pod's network namespace");
-                let _ = named_namespace::remove(&named);
+                let _ = named_namespace::remove(&named).await;
                 self.namespace = None;
                 unnamed
             }
