@@ -51,7 +51,8 @@ impl Context {
         }
     }
 
-    /// The addresses of cluster DNS: those of the agent's flag, or else that of its Service.
+    /// Returns the addresses of cluster DNS. The address of its Service applies unless a program that
+    /// embeds the agent has set [`AgentConfig::cluster_dns`](crate::config::AgentConfig::cluster_dns).
     pub(super) fn cluster_dns(&self, services: &[Arc<Service>]) -> Vec<String> {
         if !self.names.cluster_dns.is_empty() {
             return self.names.cluster_dns.clone();
