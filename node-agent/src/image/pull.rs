@@ -308,9 +308,19 @@ impl PullingStore {
 
         // Any manifest can name the diffID of a private layer. Only a download proves access to it.
         let last = self.downloaded.lock().get(&diff_id).cloned();
-        let is_proven = last.is_some_and(|last| last.covers(access))
-            || self.store.shares_layer(&diff_id, &reference.name(), access);
-        if is_proven && self.store.has_layer(&diff_id) {
+        let has_downloaded = last.is_some_and(|last| last.covers(access));
+        let is_reusable = {
+            let store = self.store.clone();
+            let diff_id = diff_id.clone();
+            let repository = reference.name();
+            let access = access.clone();
+            move || {
+                let is_proven =
+                    has_downloaded || store.shares_layer(&diff_id, &repository, &access);
+                Ok(is_proven && store.has_layer(&diff_id))
+            }
+        };
+        if blocking(is_reusable).await? {
             pull.advance(size);
             return Ok(());
         }

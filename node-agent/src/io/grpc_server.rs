@@ -81,6 +81,11 @@ async fn listen(dir: &Path) -> io::Result<UnixListener> {
         ));
     }
 
+    super::blocking_at(dir, make_without_sockets).await??;
+    UnixListener::bind(path)
+}
+
+fn make_without_sockets(dir: &Path) -> io::Result<()> {
     kontiki_data_dir::durable::create_dir(dir)?;
     for entry in std::fs::read_dir(dir)?.flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_socket()) {
@@ -88,7 +93,7 @@ async fn listen(dir: &Path) -> io::Result<UnixListener> {
             let _ = std::fs::remove_file(entry.path());
         }
     }
-    UnixListener::bind(path)
+    Ok(())
 }
 
 async fn serve_connection<F>(

@@ -36,7 +36,7 @@ use crate::eviction::EVICTED;
 use crate::eviction::pressure::{Pressure, Texts, refusal};
 use crate::eviction::threshold::Signal;
 use crate::image::Images;
-use crate::io::machine;
+use crate::io::{machine, spawn_blocking};
 use crate::limits::{
     CNI_POLL_INTERVAL, DISK_PROBE_INTERVAL, NODE_IMAGES_MAX, NODE_READ_TIMEOUT, PODS_MAX_DEFAULT,
     SHUTDOWN_REPORT_TIME,
@@ -375,7 +375,10 @@ impl NodeReporter {
         while self.cni_problem.lock().is_some() {
             tokio::time::sleep(CNI_POLL_INTERVAL).await;
 
-            let problem = cni_problem(&self.config);
+            let config = Arc::clone(&self.config);
+            let Ok(problem) = spawn_blocking(move || cni_problem(&config)).await else {
+                continue;
+            };
             if std::mem::replace(&mut *self.cni_problem.lock(), problem.clone()) != problem {
                 return;
             }
@@ -443,6 +446,9 @@ impl NodeReporter {
 
     async fn status(&self, existing: Option<&NodeStatus>, now: Timestamp) -> NodeStatus {
         let images = self.largest_images().await;
+        let version = self.config.version;
+        let node_info = spawn_blocking(move || machine::system_info(version)).await;
+        let runtime_handlers = spawn_blocking(handlers::status).await;
 
         NodeStatus {
             addresses: Some(addresses(&self.config)),
@@ -465,8 +471,8 @@ impl NodeReporter {
             features: Some(NodeFeatures {
                 supplemental_groups_policy: Some(true),
             }),
-            runtime_handlers: Some(handlers::status()),
-            node_info: Some(machine::system_info(self.config.version)),
+            runtime_handlers: runtime_handlers.ok(),
+            node_info: node_info.ok(),
             ..NodeStatus::default()
         }
     }
@@ -485,9 +491,11 @@ impl OwnNode for NodeReporter {
         admission::matches(pod, &self.seen.lock())
     }
 
-    fn has_manifest(&self, pod: &Pod) -> bool {
-        let dir = self.config.manifest_dir.as_ref();
-        dir.is_some_and(|dir| static_pods::has_manifest(dir, &self.config.node_name, pod))
+    async fn has_manifest(&self, pod: &Pod) -> bool {
+        let Some(dir) = &self.config.manifest_dir else {
+            return false;
+        };
+        static_pods::has_manifest(dir, &self.config.node_name, pod).await
     }
 
     fn is_shutting_down(&self) -> bool {

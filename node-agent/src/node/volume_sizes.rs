@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use k8s_openapi::api::core::v1::{
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition,
-    PersistentVolumeClaimStatus,
+    PersistentVolumeClaimStatus, Pod,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -24,6 +24,7 @@ use kube::{Api, Client, Resource as _, ResourceExt as _};
 use super::eviction::disk_usage;
 use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::{Note, Recorder};
+use crate::io::files::Files;
 use crate::io::spawn_blocking;
 use crate::limits::{VOLUME_CHECK_INTERVAL, VOLUME_MEASURING_PAUSE, VOLUME_RECHECK_INTERVAL};
 use crate::pod::driver::context::Context;
@@ -65,7 +66,11 @@ pub(crate) async fn follow(client: &Client, context: &Context, recorder: &Record
     let mut watched = BTreeMap::new();
     loop {
         tokio::time::sleep(VOLUME_RECHECK_INTERVAL).await;
-        let uses = uses(context);
+        let files = context.files.clone();
+        let pods = context.pod_table.all();
+        let Ok(uses) = spawn_blocking(move || uses(&files, pods)).await else {
+            continue;
+        };
         watched.retain(|path, _| uses.contains_key(path));
         // All volumes share the time for walks.
         let pause = VOLUME_MEASURING_PAUSE.saturating_mul(uses.len() as u32);
@@ -95,11 +100,11 @@ pub(crate) async fn follow(client: &Client, context: &Context, recorder: &Record
     }
 }
 
-/// Returns the uses of volumes, by the directory of the volume.
-fn uses(context: &Context) -> BTreeMap<PathBuf, Use> {
-    let own = context.files.persistent_dir();
+/// Returns the uses of volumes, by the directory of the volume. Blocks.
+fn uses(files: &Files, pods: Vec<Pod>) -> BTreeMap<PathBuf, Use> {
+    let own = files.persistent_dir();
     let mut uses = BTreeMap::new();
-    for pod in context.pod_table.all() {
+    for pod in pods {
         let phase = pod
             .status
             .as_ref()
@@ -108,7 +113,7 @@ fn uses(context: &Context) -> BTreeMap<PathBuf, Use> {
         for volume in spec_of(&pod).volumes.iter().flatten() {
             if let Some((claim, _)) = claim::claim_of(&pod, volume)
                 && let Some(VolumeLocation::Path(path) | VolumeLocation::ReadOnly(path)) =
-                    locate(&context.files, &pod, &volume.name)
+                    locate(files, &pod, &volume.name)
                 && path.parent() == Some(&own)
             {
                 let used = Use {

@@ -14,6 +14,7 @@ use super::driver::Evictor;
 use crate::eviction::images;
 use crate::eviction::images::History;
 use crate::image::{Image, pinned_images};
+use crate::io::blocking_at;
 use crate::limits::IMAGE_COLLECTION_INTERVAL_S;
 
 pub(crate) struct ImageCollector<'a> {
@@ -127,7 +128,9 @@ impl<'a> ImageCollector<'a> {
         let mut unused = images::unused(&all, &pod_table.all());
 
         // If the pins cannot be read, any image may be in use.
-        let pinned = pinned_images::list(&config.data_dir)
+        let pinned = blocking_at(&config.data_dir, pinned_images::list)
+            .await
+            .flatten()
             .inspect_err(|error| tracing::warn!(%error, "cannot tell which images are in use"));
         unused.retain(|id| pinned.as_ref().is_ok_and(|pinned| !pinned.contains(id)));
         self.history.observe(

@@ -206,7 +206,7 @@ impl Pods {
             .workers
             .get(&uid)
             .is_some_and(|handle| handle.is_static);
-        if is_static(&pod) && !was_static && !self.node.has_manifest(&pod) {
+        if is_static(&pod) && !was_static && !self.node.has_manifest(&pod).await {
             set_static(&mut pod, false);
         }
 
@@ -558,7 +558,7 @@ pub(crate) trait OwnNode: Send + Sync {
     /// Whether the labels and taints of the Node, as it was last seen, allow the pod.
     fn matches(&self, pod: &Pod) -> bool;
     /// Whether the pod mirrors one of the manifests of static pods.
-    fn has_manifest(&self, pod: &Pod) -> bool;
+    async fn has_manifest(&self, pod: &Pod) -> bool;
     fn is_shutting_down(&self) -> bool;
     async fn await_working_disk(self: Arc<Self>);
     /// Reads the current Node, if the API responds in time.

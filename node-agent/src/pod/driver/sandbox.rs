@@ -12,7 +12,7 @@ use super::context::Context;
 use super::handlers;
 use crate::client::api_backoff::retry;
 use crate::client::pod_api::ApiFailure;
-use crate::io::{id_map, machine};
+use crate::io::{id_map, machine, spawn_blocking};
 use crate::runtime::RuntimeError;
 use crate::runtime::plan::{
     BANDWIDTH_ANNOTATIONS, CgroupLimits, Dns, NetworkMode, PortMapping, SandboxPlan, TmpfsPlan,
@@ -226,7 +226,8 @@ async fn oci_runtime(context: &Context, pod: &Pod) -> Result<Option<PathBuf>, Sa
     }
 
     // No other runtime stands in: the pod may count on stronger isolation than it would get.
-    let program = handlers::installed().remove(&handler);
+    let installed = spawn_blocking(handlers::installed).await;
+    let program = installed.unwrap_or_default().remove(&handler);
     program
         .map(Some)
         .ok_or_else(|| SandboxError::NotInstalled(class.to_owned(), handler))

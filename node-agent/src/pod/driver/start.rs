@@ -17,7 +17,7 @@ use kube::ResourceExt as _;
 use rand::RngCore as _;
 
 use super::context::Context;
-use super::volumes::{block, locate, make_missing_host_paths, probe_shares};
+use super::volumes::{block, look_up, look_up_mounted, make_missing_host_paths, probe_shares};
 use crate::client::recorder::Note;
 use crate::image::Image;
 use crate::io::blocking;
@@ -106,11 +106,7 @@ pub(crate) async fn start(context: Arc<Context>, start: Start) -> Input {
     );
     match context.containers.start(&uid, plan).await {
         Ok(started) => {
-            if let Err(error) =
-                context
-                    .files
-                    .link_log(&start.pod, &start.spec.name, attempt, &container_id)
-            {
+            if let Err(error) = link_log(&context, &start, &container_id).await {
                 tracing::warn!(pod = uid, %error, "cannot link the container's log");
             }
 
@@ -138,6 +134,16 @@ pub(crate) async fn start(context: Arc<Context>, start: Start) -> Input {
     }
 }
 
+/// Announces the log of a started container to log collectors.
+async fn link_log(context: &Context, start: &Start, container_id: &str) -> io::Result<()> {
+    let files = context.files.clone();
+    let pod = Arc::clone(&start.pod);
+    let name = start.spec.name.clone();
+    let attempt = start.attempt;
+    let container_id = container_id.to_owned();
+    crate::io::spawn_blocking(move || files.link_log(&pod, &name, attempt, &container_id)).await?
+}
+
 async fn record_start(record: StartRecord, pod_dir: PathBuf) -> Result<(), String> {
     blocking(move || {
         let written = record.write(&pod_dir);
@@ -162,7 +168,9 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
         .fetch(pod, &environment::references(container))
         .await
         .map_err(config)?;
-    objects.files = env_files(context, pod, container).await.map_err(config)?;
+    objects.files = env_files(context, &start.pod, container)
+        .await
+        .map_err(config)?;
 
     let services = context.api.services().await;
     let namespace = pod.namespace().unwrap_or_default();
@@ -172,10 +180,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
         services::variables(services.iter().map(|service| &**service), &namespace, links);
 
     let user = image_user(context, spec, container, image).await?;
-    let privileges = security::resolve(pod, container, &user, |name| {
-        context.files.seccomp_profile(name)
-    })
-    .map_err(|error| config(error.to_string()))?;
+    let privileges = privileges(context, start, &user).await.map_err(config)?;
     check_ids(&privileges.user).map_err(|error| config(error.to_string()))?;
 
     let (short, full) = name_resolution::names(spec, &pod.name_any(), &namespace, &context.names);
@@ -200,12 +205,16 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     );
     let argv = argv.map_err(|error| StartFailure::Create(error.to_string()))?;
 
-    let locate = |name: &str| locate(&context.files, pod, name);
+    let volumes = look_up_mounted(&context.files, &start.pod, container)
+        .await
+        .map_err(|error| config(error.to_string()))?;
+    let locate = |name: &str| volumes.get(name).cloned();
     mounts
         .extend(plan::mounts(container, locate, &env).map_err(|error| config(error.to_string()))?);
     let block_devices = block::devices(&context.files, pod, container)
+        .await
         .map_err(|error| config(error.to_string()))?;
-    probe_shares(&context.files, pod, container)
+    probe_shares(&context.files, &volumes)
         .await
         .map_err(config)?;
     make_missing_host_paths(pod, container)
@@ -262,10 +271,28 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     Ok(plan)
 }
 
+/// Resolves the container's security context, which may name a seccomp profile on the node's disk.
+async fn privileges(
+    context: &Context,
+    start: &Start,
+    user: &ImageUser,
+) -> Result<Privileges, String> {
+    let files = context.files.clone();
+    let pod = Arc::clone(&start.pod);
+    let container = start.spec.clone();
+    let user = user.clone();
+
+    blocking(move || {
+        let read_profile = |name: &str| files.seccomp_profile(name);
+        security::resolve(&pod, &container, &user, read_profile).map_err(|error| error.to_string())
+    })
+    .await
+}
+
 /// Reads the files of `fileKeyRef`, without following the pod's symlinks. A missing one is empty.
 async fn env_files(
     context: &Context,
-    pod: &Pod,
+    pod: &Arc<Pod>,
     container: &Container,
 ) -> Result<BTreeMap<(String, String), String>, String> {
     let sources = container
@@ -284,7 +311,8 @@ async fn env_files(
             .iter()
             .flatten()
             .any(|volume| volume.name == name && volume.empty_dir.is_some());
-        let root = match locate(&context.files, pod, &name) {
+        let location = look_up(&context.files, pod, &name).await;
+        let root = match location.map_err(|error| error.to_string())? {
             Some(plan::VolumeLocation::Path(root)) if is_empty_dir => root,
             _ => {
                 return Err(format!(

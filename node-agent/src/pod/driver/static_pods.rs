@@ -14,6 +14,7 @@ use kube::{Api, Client, ResourceExt as _};
 
 use super::pod_table::PodTable;
 use crate::eviction::{EVICTED, is_static};
+use crate::io::blocking_at;
 use crate::limits::{MANIFEST_POLL_INTERVAL, STATIC_POD_RETRY};
 use crate::pod::admission::REJECTED;
 use crate::pod::mirror::{Mirror, origin};
@@ -36,7 +37,7 @@ pub(crate) async fn follow(client: Client, dir: &Path, node: &str, pod_table: &P
 
     let mut logged = BTreeSet::new();
     loop {
-        let errors = match read(dir) {
+        let errors = match blocking_at(dir, read).await.flatten() {
             Ok(manifests) => sync(&client, node, &manifests, &pod_table.all()).await,
             Err(error) => BTreeSet::from([error.to_string()]),
         };
@@ -51,8 +52,8 @@ pub(crate) async fn follow(client: Client, dir: &Path, node: &str, pod_table: &P
 }
 
 /// Whether the pod mirrors a manifest in the directory. Its annotations alone prove nothing.
-pub(crate) fn has_manifest(dir: &Path, node: &str, pod: &Pod) -> bool {
-    let manifests = read(dir).unwrap_or_default();
+pub(crate) async fn has_manifest(dir: &Path, node: &str, pod: &Pod) -> bool {
+    let manifests = blocking_at(dir, read).await.flatten().unwrap_or_default();
     manifests
         .values()
         .flatten()
@@ -224,15 +225,15 @@ mod tests {
         [("vip.yaml".to_owned(), Ok(mirror()))].into()
     }
 
-    #[test]
-    fn a_copy_in_another_namespace_does_not_take_the_place_of_a_static_pod() {
+    #[tokio::test]
+    async fn a_copy_in_another_namespace_does_not_take_the_place_of_a_static_pod() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("vip.yaml"), MANIFEST).unwrap();
         let mut pod = mirror_pod();
-        assert!(has_manifest(dir.path(), "n", &pod));
+        assert!(has_manifest(dir.path(), "n", &pod).await);
 
         pod.metadata.namespace = Some("other".to_owned());
-        assert!(!has_manifest(dir.path(), "n", &pod));
+        assert!(!has_manifest(dir.path(), "n", &pod).await);
 
         set_static(&mut pod, false);
         assert!(matches!(

@@ -22,6 +22,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
+use tokio::task::JoinError;
 
 use self::error::SetUpError;
 use self::persistent::linked;
@@ -40,6 +41,9 @@ use crate::volume::{disk, kubelet_dir, nfs, plan};
 const CLAIMS: &str = "kontiki~claim";
 /// The directory of files that list the layers of image volumes.
 const IMAGES: &str = "kontiki~image";
+
+/// The locations of volumes, by name.
+pub(crate) type Locations = BTreeMap<String, VolumeLocation>;
 
 /// The states of a pod's volumes, in the order of its spec, which never changes.
 pub(crate) type States = Arc<[Mutex<State>]>;
@@ -137,17 +141,12 @@ pub(crate) fn needs_refresh(context: &Context, pod: &Pod) -> bool {
 /// Updates the volumes whose API objects have changed.
 pub(crate) async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States) {
     let republished = context.csi.republished(&pod);
-    let is_republished = |volume: &Volume| {
-        let location = locate(&context.files, &pod, &volume.name);
-        matches!(location, Some(VolumeLocation::Path(path) | VolumeLocation::ReadOnly(path)) if republished.contains(&path))
-    };
 
     let volumes = volumes_of(&pod).iter().zip(&*states);
-    for (volume, state) in volumes
-        .clone()
-        .filter(|(volume, _)| plan::is_refreshed(volume) || is_republished(volume))
-    {
-        if let Err(error) = prepare_volume(&context, &pod, volume, state).await {
+    for (volume, state) in volumes.clone() {
+        let is_due = plan::is_refreshed(volume)
+            || is_at_any(&context.files, &pod, &volume.name, &republished).await;
+        if is_due && let Err(error) = prepare_volume(&context, &pod, volume, state).await {
             warn_unless_outage!(
                 pod = pod.metadata.name,
                 volume = volume.name,
@@ -159,6 +158,19 @@ pub(crate) async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States
 
     for (volume, state) in volumes {
         expansion::follow(&context, &pod, volume, state).await;
+    }
+}
+
+/// Whether the pod's volume `name` is at one of these paths.
+async fn is_at_any(files: &Files, pod: &Arc<Pod>, name: &str, paths: &[PathBuf]) -> bool {
+    if paths.is_empty() {
+        return false;
+    }
+    match look_up(files, pod, name).await {
+        Ok(Some(VolumeLocation::Path(path) | VolumeLocation::ReadOnly(path))) => {
+            paths.contains(&path)
+        }
+        _ => false,
     }
 }
 
@@ -188,21 +200,13 @@ pub(crate) async fn make_missing_host_paths(
     Ok(())
 }
 
-/// Fails if the container mounts an NFS share whose server is away.
-pub(crate) async fn probe_shares(
-    files: &Files,
-    pod: &Pod,
-    container: &Container,
-) -> Result<(), String> {
-    let mounts = container.volume_mounts.iter().flatten();
-    let names: BTreeSet<_> = mounts.map(|mount| &mount.name).collect();
-
-    for name in names {
-        if let Some(VolumeLocation::Path(path) | VolumeLocation::ReadOnly(path)) =
-            locate(files, pod, name)
+/// Fails if one of the volumes is an NFS share whose server is away.
+pub(crate) async fn probe_shares(files: &Files, volumes: &Locations) -> Result<(), String> {
+    for (name, location) in volumes {
+        if let VolumeLocation::Path(path) | VolumeLocation::ReadOnly(path) = location
             && path.starts_with(files.shares_dir())
         {
-            Box::pin(nfs::probe(&path))
+            Box::pin(nfs::probe(path))
                 .await
                 .map_err(|error| format!("NFS volume \"{name}\": {error}"))?;
         }
@@ -225,7 +229,37 @@ pub(crate) async fn unmount(context: &Context, uid: &str) {
     retry("unmount a volume", || Box::pin(context.csi.unmount(uid))).await;
 }
 
-/// Locates a volume of the pod on the node.
+/// Locates the volumes that the container mounts. A volume that is not on the node is left out.
+pub(crate) async fn look_up_mounted(
+    files: &Files,
+    pod: &Arc<Pod>,
+    container: &Container,
+) -> Result<Locations, JoinError> {
+    let mounts = container.volume_mounts.iter().flatten();
+    let names: BTreeSet<_> = mounts.map(|mount| &mount.name).collect();
+
+    let mut locations = Locations::new();
+    for name in names {
+        if let Some(location) = look_up(files, pod, name).await? {
+            locations.insert(name.clone(), location);
+        }
+    }
+    Ok(locations)
+}
+
+/// Runs [`locate`] on the blocking pool.
+pub(crate) async fn look_up(
+    files: &Files,
+    pod: &Arc<Pod>,
+    name: &str,
+) -> Result<Option<VolumeLocation>, JoinError> {
+    let files = files.clone();
+    let pod = Arc::clone(pod);
+    let name = name.to_owned();
+    spawn_blocking(move || locate(&files, &pod, &name)).await
+}
+
+/// Locates a volume of the pod on the node. Blocks, because it reads the pod's directory.
 pub(crate) fn locate(files: &Files, pod: &Pod, name: &str) -> Option<VolumeLocation> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let volume = pod
@@ -293,7 +327,8 @@ async fn prepare_volume(
     }
 
     let group = fs_group(pod);
-    let location = locate(&context.files, pod, &volume.name)
+    let location = look_up(&context.files, pod, &volume.name)
+        .await?
         .ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()))?;
     // A tmpfs or hugetlbfs is mounted with the sandbox.
     let (VolumeLocation::Path(path) | VolumeLocation::ReadOnly(path)) = location else {

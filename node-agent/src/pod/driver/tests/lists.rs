@@ -12,7 +12,7 @@ impl OwnNode for Fakes {
         None
     }
 
-    fn has_manifest(&self, pod: &Pod) -> bool {
+    async fn has_manifest(&self, pod: &Pod) -> bool {
         pod.metadata.name.as_deref() == Some("static")
     }
 

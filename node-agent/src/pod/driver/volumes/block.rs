@@ -53,7 +53,7 @@ pub(super) async fn prepare(
 }
 
 /// The container's `volumeDevices`. Their numbers are looked up at each start.
-pub(crate) fn devices(
+pub(crate) async fn devices(
     files: &Files,
     pod: &Pod,
     container: &Container,
@@ -68,8 +68,10 @@ pub(crate) fn devices(
             DEVICES,
             name,
         );
-        let found = check(&link)
-            .and_then(|()| Device::all_at(&link, container_path(device_path)))
+        let destination = container_path(device_path);
+        let find = move || check(&link).and_then(|()| Device::all_at(&link, destination));
+        let found = spawn_blocking(find)
+            .await?
             .map_err(|error| SetUpError::NoDevice(name.clone(), error))?;
 
         let permissions = if is_read_only { "r" } else { "rw" };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, ImageVolumeSource, Pod};
 
-use super::{IMAGES, SetUpError, locate};
+use super::{IMAGES, SetUpError, look_up};
 use crate::io::files::write_text;
 use crate::io::{spawn_blocking, with_path};
 use crate::pod::driver::context::Context;
@@ -14,11 +14,11 @@ use crate::pod::driver::image_pull::ensure_image;
 /// moves.
 pub(super) async fn prepare(
     context: &Arc<Context>,
-    pod: &Pod,
+    pod: &Arc<Pod>,
     name: &str,
     source: &ImageVolumeSource,
 ) -> Result<(), SetUpError> {
-    if locate(&context.files, pod, name).is_some() {
+    if look_up(&context.files, pod, name).await?.is_some() {
         return Ok(());
     }
 
