@@ -8,6 +8,7 @@
 
 mod child;
 mod devices;
+mod failure;
 mod filesystems;
 mod hooks;
 mod init;
@@ -40,7 +41,8 @@ use super::cgroup::CgroupDriver;
 use super::error::{Stage, StartError};
 use super::plan::{ContainerPlan, Started};
 use super::sys::{self, Child, SingleThreaded};
-use child::{ChildEnds, Failure, Step};
+use child::ChildEnds;
+use failure::{Failure, Step};
 pub(super) use init::start_init;
 pub(super) use join::{Joining, Report, Target, join};
 pub(super) use pod_mounts::PodMounts;

@@ -18,9 +18,8 @@ use rustix::process::DumpableBehavior;
 use rustix::thread::{ThreadNameSpaceType, move_into_thread_name_spaces};
 
 use super::adjust_oom_score;
-use super::child::{
-    Failure, Outcome, Step, at, drop_privileges, exec, take_stdio, take_terminal, wait_for_release,
-};
+use super::child::{drop_privileges, exec, take_stdio, take_terminal, wait_for_release};
+use super::failure::{Failure, Outcome, Step, at};
 use super::paths::open_directory;
 use super::pod_mounts::PodMounts;
 use super::prepare::{PreparedProcess, prepare_process, with_terminal};
