@@ -7,7 +7,7 @@ use std::io;
 
 use crate::runtime::error::Stage;
 
-/// The part of the setup that failed; sent through the pipe as its discriminant.
+/// A part of the setup. A report has its discriminant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(in crate::runtime) enum Step {
@@ -36,6 +36,7 @@ pub(in crate::runtime) enum Step {
 }
 
 impl Step {
+    /// Each step stands at the index of its discriminant.
     const ALL: [Self; 22] = [
         Self::Release,
         Self::CgroupNamespace,
@@ -86,16 +87,17 @@ impl Step {
     }
 }
 
-/// The first system call that failed. `index` is the position of the volume, path or limit in the
-/// plan.
+/// The first system call that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::runtime) struct Failure {
     pub(super) step: Step,
+    /// The position of the volume, path or limit in the plan. It is 0 for a step without a list.
     pub(super) index: u8,
     pub(super) errno: i32,
 }
 
 impl Failure {
+    /// The length of a report. It is below `PIPE_BUF`, so a report arrives whole or not at all.
     pub(super) const SIZE: usize = 6;
 
     pub(super) fn to_bytes(self) -> [u8; Self::SIZE] {
@@ -104,6 +106,7 @@ impl Failure {
         [step as u8, index, errno[0], errno[1], errno[2], errno[3]]
     }
 
+    /// Returns `None` if the first byte is no step.
     pub(super) fn from_bytes(bytes: [u8; Self::SIZE]) -> Option<Self> {
         let [step, index, errno @ ..] = bytes;
         let step = *Step::ALL.get(usize::from(step))?;
@@ -117,19 +120,25 @@ impl Failure {
 
 pub(super) type Outcome<T> = Result<T, Failure>;
 
-pub(super) fn at<T>(
-    step: Step,
-    index: usize,
-    result: Result<T, impl Into<io::Error>>,
-) -> Outcome<T> {
-    result.map_err(|error| {
-        let errno = error.into().raw_os_error().unwrap_or(libc::EIO);
-        Failure {
+/// Turns the error of a system call into a [`Failure`], without allocating.
+pub(super) trait During<T>: Sized {
+    /// Names the step to which the call belongs.
+    fn during(self, step: Step) -> Outcome<T> {
+        self.during_item(step, 0)
+    }
+
+    /// Names the step, and the position in the plan of the item that the call was for.
+    fn during_item(self, step: Step, index: usize) -> Outcome<T>;
+}
+
+impl<T, E: Into<io::Error>> During<T> for Result<T, E> {
+    fn during_item(self, step: Step, index: usize) -> Outcome<T> {
+        self.map_err(|error| Failure {
             step,
             index: u8::try_from(index).unwrap_or(u8::MAX),
-            errno,
-        }
-    })
+            errno: error.into().raw_os_error().unwrap_or(libc::EIO),
+        })
+    }
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use rustix::thread::{ThreadNameSpaceType, move_into_thread_name_spaces};
 
 use super::adjust_oom_score;
 use super::child::{drop_privileges, exec, take_stdio, take_terminal, wait_for_release};
-use super::failure::{Failure, Outcome, Step, at};
+use super::failure::{During as _, Failure, Outcome, Step};
 use super::paths::open_directory;
 use super::pod_mounts::PodMounts;
 use super::prepare::{PreparedProcess, prepare_process, with_terminal};
@@ -170,13 +170,12 @@ fn run(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) {
 }
 
 fn enter(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) -> Outcome<i32> {
-    at(Step::Release, 0, wait_for_release(&ends.release))?;
+    wait_for_release(&ends.release).during(Step::Release)?;
 
     // While `/proc` is still the node's.
     if let Some(profile) = &process.apparmor {
-        let applied =
-            open_directory(c"/").and_then(|root| apparmor::apply_at_exec(root, profile.name()));
-        at(Step::AppArmor, 0, applied)?;
+        let root = open_directory(c"/").during(Step::AppArmor)?;
+        apparmor::apply_at_exec(root, profile.name()).during(Step::AppArmor)?;
     }
 
     // Network, IPC and UTS namespaces are the shim's. The PID namespace applies to the second
@@ -184,43 +183,30 @@ fn enter(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) -> Out
     let namespaces = ThreadNameSpaceType::MOUNT
         | ThreadNameSpaceType::CONTROL_GROUP
         | ThreadNameSpaceType::PROCESS_ID;
-    at(
-        Step::Join,
-        0,
-        move_into_thread_name_spaces(target.pidfd, namespaces),
-    )?;
+    move_into_thread_name_spaces(target.pidfd, namespaces).during(Step::Join)?;
     if let Some(users) = &target.mounts.users {
-        at(Step::Join, 1, users.become_root())?;
+        users.become_root().during(Step::Join)?;
     }
 
     let null = match ends.streams.stdin {
         Some(_) => None,
-        None => Some(at(Step::Null, 0, open_null())?),
+        None => Some(open_null().during(Step::Null)?),
     };
-    at(Step::Stdio, 0, take_stdio(&ends.streams, null))?;
+    take_stdio(&ends.streams, null).during(Step::Stdio)?;
     // As at the container's start: a path in it must not lead through a descriptor of the node.
-    at(Step::Stdio, 1, sys::close_all_but(ends.report.as_fd()))?;
+    sys::close_all_but(ends.report.as_fd()).during(Step::Stdio)?;
 
     drop_privileges(target.plan, process)?;
     // The kernel may have made the process traceable again when its user changed.
-    at(
-        Step::User,
-        3,
-        rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable),
-    )?;
+    rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable).during(Step::User)?;
 
-    at(
-        Step::Clone,
-        0,
-        sys::clone_sibling(0, || execute(process, ends)),
-    )
+    sys::clone_sibling(0, || execute(process, ends)).during(Step::Clone)
 }
 
 /// The second process.
 fn execute(process: &PreparedProcess, ends: &JoinEnds) {
-    let session = at(Step::Stdio, 2, rustix::process::setsid());
-    let terminal = session.and_then(|_| at(Step::Stdio, 3, take_terminal(&ends.streams)));
-    let failure = match terminal {
+    let terminal = rustix::process::setsid().and_then(|_| take_terminal(&ends.streams));
+    let failure = match terminal.during(Step::Stdio) {
         Ok(()) => exec(process),
         Err(failure) => failure,
     };
