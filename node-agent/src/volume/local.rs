@@ -1,7 +1,7 @@
-//! The directories of the built-in provisioner's volumes, also deleted and arriving ones.
+//! The directories of the built-in provisioner's volumes, including deleted and arriving volumes.
 //!
 //! A directory's name tells its [`State`], so each change is one rename: it needs no free space, a
-//! power loss leaves the old state or the new one, and of two that race only one succeeds.
+//! power loss leaves the old state or the new state, and of two racing changes only one succeeds.
 //! [`export`] and [`import`] copy a volume between nodes, in the format of [`stream`].
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk and the clock")]
@@ -34,17 +34,19 @@ const CLAIM_NOTE: &str = ".claim";
 /// Two removals of one tree would fail each other.
 static REMOVING: Mutex<()> = Mutex::new(());
 
+/// Where a volume is in its life. [`LocalVolumes::list`] sorts by this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum State {
     InUse,
-    /// Deleted at this time.
+    /// The volume was deleted at this time, and an undo can still bring it back.
     Kept(Timestamp),
-    /// A copy that is not verified yet. Its writer holds a lock on it.
+    /// The volume is a copy that is not verified yet. Its writer holds a lock on the directory.
     Arriving,
-    /// Possibly incomplete, so it is never brought back.
+    /// The volume may be incomplete, so it is never brought back.
     Removing,
 }
 
+/// The directory of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// The directory's name while it is in use.
@@ -53,7 +55,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// `None` for all that the agent has not made.
+    /// Reads a directory's name. Returns `None` for a name that the agent does not give.
     fn parse(name: &str) -> Option<Self> {
         let (volume, state) = match name.split_once('.') {
             None => (name, State::InUse),
@@ -94,15 +96,13 @@ impl Entry {
         }
     }
 
+    /// Returns when a kept volume is deleted for good, or `None` in any other state.
     pub(crate) fn kept_until(&self) -> Option<Timestamp> {
         let State::Kept(since) = self.state else {
             return None;
         };
-        Some(
-            since
-                .checked_add(DELETED_VOLUME_KEPT)
-                .unwrap_or(Timestamp::MAX),
-        )
+        let until = since.checked_add(DELETED_VOLUME_KEPT);
+        Some(until.unwrap_or(Timestamp::MAX))
     }
 }
 
@@ -119,7 +119,7 @@ impl LocalVolumes {
         }
     }
 
-    /// Kept volumes are listed oldest first.
+    /// Lists the volumes in all states. Of the kept volumes, the oldest comes first.
     pub(crate) fn list(&self) -> io::Result<Vec<Entry>> {
         let names = Directory::open(&self.dir)?.names()?;
         let mut entries: Vec<Entry> = names
@@ -130,7 +130,7 @@ impl LocalVolumes {
         Ok(entries)
     }
 
-    /// The volume if it is in use, and otherwise as it was last kept.
+    /// Finds the volume if it is in use, and otherwise the copy that was kept last.
     pub(crate) fn find(&self, volume: &str) -> io::Result<Entry> {
         let mut entries = self.list()?;
         entries.retain(|entry| {
@@ -161,6 +161,7 @@ impl LocalVolumes {
         }
     }
 
+    /// Reads what [`Self::note_claim`] has noted.
     pub(crate) fn claim_of(&self, volume: &str) -> Option<String> {
         let file = Directory::open(&self.dir)
             .ok()?
@@ -171,7 +172,8 @@ impl LocalVolumes {
             .filter(|claim| !claim.is_empty())
     }
 
-    /// Sets a deleted volume aside. Succeeds if there is none.
+    /// Sets a deleted volume aside. Succeeds if the volume does not exist. A directory that the
+    /// provisioner has not named cannot be kept, and is deleted.
     pub(crate) fn keep(&self, volume: &str, claim: &str, now: Timestamp) -> io::Result<()> {
         let Ok(entry) = Entry::in_use(volume) else {
             return self.remove(volume);
@@ -189,16 +191,14 @@ impl LocalVolumes {
 
     /// Puts a kept volume into use again. Succeeds if it already is.
     pub(crate) fn restore(&self, volume: &str) -> io::Result<()> {
-        match self.find(volume)? {
-            Entry {
-                state: State::InUse,
-                ..
-            } => Ok(()),
-            kept => self.rename(&kept, State::InUse),
+        let entry = self.find(volume)?;
+        if entry.state == State::InUse {
+            return Ok(());
         }
+        self.rename(&entry, State::InUse)
     }
 
-    /// Deletes a volume at once, also if it is kept. Succeeds if there is none.
+    /// Deletes a volume at once, also if it is kept. Succeeds if the volume does not exist.
     pub(crate) fn remove(&self, volume: &str) -> io::Result<()> {
         for entry in self.list()?.iter().filter(|entry| entry.volume == volume) {
             if entry.state != State::Arriving {
@@ -209,7 +209,7 @@ impl LocalVolumes {
         self.remove_tree(volume)
     }
 
-    /// Deletes the volume that has been kept longest. Returns whether there was one.
+    /// Deletes the volume that has been kept longest. Returns whether any volume was kept.
     pub(crate) fn discard_oldest(&self) -> io::Result<bool> {
         let entries = self.list()?;
         let Some(oldest) = entries.iter().find(|entry| entry.kept_until().is_some()) else {
@@ -238,27 +238,32 @@ impl LocalVolumes {
             State::Arriving => self.lock(entry).is_ok(),
             State::Removing => true,
         };
-        // One that cannot be deleted must not keep the others.
-        let results: Vec<_> = self
-            .list()?
-            .iter()
-            .filter(is_due)
-            .map(|entry| self.discard(entry))
-            .collect();
-        results.into_iter().collect()
+
+        // A volume that cannot be deleted must not keep the others.
+        let mut outcome = Ok(());
+        for entry in self.list()?.iter().filter(is_due) {
+            outcome = outcome.and(self.discard(entry));
+        }
+        outcome
     }
 
     /// Makes room for volumes on a disk of their own, which eviction does not watch.
     fn keep_room(&self) -> io::Result<()> {
-        let is_short = || {
-            let disk = rustix::fs::statvfs(&self.dir)?;
-            io::Result::Ok(disk.f_bavail < disk.f_blocks / 100 * VOLUME_DISK_FREE_PERCENT_MIN)
-        };
-        while !self.shares_disk_with(&self.dir.join(".."))
-            && is_short()?
-            && self.discard_oldest()?
-        {}
+        if self.shares_disk_with(&self.dir.join("..")) {
+            return Ok(());
+        }
+
+        while self.is_short_of_space()? {
+            if !self.discard_oldest()? {
+                break;
+            }
+        }
         Ok(())
+    }
+
+    fn is_short_of_space(&self) -> io::Result<bool> {
+        let disk = rustix::fs::statvfs(&self.dir)?;
+        Ok(disk.f_bavail < disk.f_blocks / 100 * VOLUME_DISK_FREE_PERCENT_MIN)
     }
 
     /// Writes a volume that is in use as a [`stream`]. A failure becomes the stream's end.
@@ -273,8 +278,8 @@ impl LocalVolumes {
         out.flush()
     }
 
-    /// Creates a volume from a [`stream`]. It gets its name only once it is durable, has been read
-    /// back, and `is_wanted` still.
+    /// Creates a volume from a [`stream`]. The copy is put into use only once it is durable and has
+    /// been read back, and only if `is_wanted` then returns true.
     pub(crate) fn import(
         &self,
         volume: &str,
@@ -301,16 +306,18 @@ impl LocalVolumes {
             }
             self.rename(&entry, State::InUse)
         };
-        // If this fails too, the next sweep tries again.
+        // If the removal fails too, the next sweep tries again.
         fill().inspect_err(|_| drop(self.discard(&entry)))
     }
 
+    /// Locks the entry until the returned directory is dropped. Fails if it is locked already.
     fn lock(&self, entry: &Entry) -> io::Result<Directory> {
         let root = Directory::open(&self.dir)?.enter(entry.file_name())?;
         flock(&root, FlockOperation::NonBlockingLockExclusive)?;
         Ok(root)
     }
 
+    /// Puts the entry into `state` durably. Never replaces another directory.
     fn rename(&self, entry: &Entry, state: State) -> io::Result<()> {
         let dir = Directory::open(&self.dir)?;
         let new_name = entry.with(state).file_name();
@@ -324,8 +331,10 @@ impl LocalVolumes {
         Ok(rustix::fs::fsync(&dir)?)
     }
 
+    /// Deletes an entry. It is renamed first, so that no undo brings back a part of it.
     fn discard(&self, entry: &Entry) -> io::Result<()> {
         let _removing = REMOVING.lock();
+        // An interrupted removal may have left the name taken.
         let doomed = entry.with(State::Removing).file_name();
         self.remove_tree(&doomed)?;
 
@@ -333,11 +342,12 @@ impl LocalVolumes {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 self.remove_tree(&entry.file_name())?
             }
-            // It is gone, or an undo was faster.
+            // The entry is gone, or an undo was faster.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed.and_then(|()| self.remove_tree(&doomed))?,
         }
 
+        // The note goes with the last copy of the volume.
         match self.find(&entry.volume) {
             Ok(_) => Ok(()),
             Err(_) => self.remove_tree(&format!("{}{CLAIM_NOTE}", entry.volume)),
@@ -349,20 +359,16 @@ impl LocalVolumes {
         Directory::open(&self.dir)?.remove(name.as_ref())
     }
 
-    /// Never returns.
+    /// Sweeps at regular intervals, on the blocking pool. Never returns.
     pub(crate) async fn keep_sweeping(self) {
         let mut last_failure = None;
         loop {
             let volumes = self.clone();
-            let swept =
-                spawn_blocking(move || volumes.sweep(Timestamp::now()).and(volumes.keep_room()))
-                    .await;
+            let sweep = move || volumes.sweep(Timestamp::now()).and(volumes.keep_room());
+            let swept = spawn_blocking(sweep).await.map_err(io::Error::other);
 
-            let failure = swept
-                .map_err(io::Error::other)
-                .flatten()
-                .err()
-                .map(|error| error.to_string());
+            // A failure that lasts is logged once.
+            let failure = swept.flatten().err().map(|error| error.to_string());
             if failure.is_some() && failure != last_failure {
                 tracing::warn!(error = failure, "cannot delete a kept volume");
             }
@@ -372,8 +378,8 @@ impl LocalVolumes {
     }
 }
 
-/// What an entry of the directory of volumes is to a person: its path, and its claim if that is
-/// known. `None` for the file that names a claim.
+/// Describes an entry of the directory of volumes to a person: its path, and its claim if the claim
+/// is known. Returns `None` for the file that names a claim.
 pub fn describe(path: &Path) -> Option<String> {
     let name = path.file_name()?.to_string_lossy();
     if name.ends_with(CLAIM_NOTE) {
@@ -383,16 +389,15 @@ pub fn describe(path: &Path) -> Option<String> {
     let volumes = LocalVolumes {
         dir: path.parent()?.to_owned(),
     };
-    let whose = Entry::parse(&name).and_then(|entry| {
-        let deleted = if entry.kept_until().is_some() {
-            "former "
-        } else {
-            ""
+    let mut description = path.display().to_string();
+    if let Some(entry) = Entry::parse(&name)
+        && let Some(claim) = volumes.claim_of(&entry.volume)
+    {
+        let noun = match entry.state {
+            State::Kept(_) => "former claim",
+            State::InUse | State::Arriving | State::Removing => "claim",
         };
-        Some(format!(
-            " of the {deleted}claim {}",
-            volumes.claim_of(&entry.volume)?
-        ))
-    });
-    Some(format!("{}{}", path.display(), whose.unwrap_or_default()))
+        description += &format!(" of the {noun} {claim}");
+    }
+    Some(description)
 }

@@ -27,13 +27,25 @@ const BLOCK_BYTES: u64 = 4096;
 /// The kernel's limit for the value of an extended attribute, and for the list of their names.
 const ATTRIBUTE_BYTES: usize = 65536;
 
+// A chunk must end at the end of a block, or the digest would depend on where the holes are.
+const _: () = assert!(VOLUME_CHUNK_BYTES.is_multiple_of(BLOCK_BYTES as usize));
+// The buffer for chunks also takes the attributes.
+const _: () = assert!(VOLUME_CHUNK_BYTES >= ATTRIBUTE_BYTES);
+
+/// Identifies a file, whichever of its names it is found under.
+#[derive(PartialEq, Eq, Hash)]
+struct Inode {
+    device: u64,
+    number: u64,
+}
+
 struct Export<'a> {
     out: &'a mut dyn Write,
     digest: Context,
-    /// The names from below the root to the current entry. After a failure, the entry that failed.
+    /// The names that lead from the root to the current entry. A failure leaves them as they are.
     path: Vec<OsString>,
-    /// The first path of each file that has several, by device and inode.
-    linked: HashMap<(u64, u64), Vec<Vec<u8>>>,
+    /// The first path of each file that has several names.
+    linked: HashMap<Inode, Vec<Vec<u8>>>,
     buffer: Vec<u8>,
 }
 
@@ -47,16 +59,16 @@ pub(super) fn write(parent: &Directory, name: &str, out: &mut dyn Write) -> io::
         buffer: vec![0; VOLUME_CHUNK_BYTES],
     };
 
-    match export.entry(parent, name.as_ref()) {
-        Ok(()) => Ok(export.digest.finish().as_ref().to_vec()),
-        Err(error) => Err(with_path(
-            &Path::new(name).join(PathBuf::from_iter(export.path)),
-            error,
-        )),
+    if let Err(error) = export.entry(parent, name.as_ref()) {
+        let mut failed = PathBuf::from(name);
+        failed.extend(export.path);
+        return Err(with_path(&failed, error));
     }
+    Ok(export.digest.finish().as_ref().to_vec())
 }
 
 impl Export<'_> {
+    /// Sends an entry of `parent`, with its data or its own entries.
     fn entry(&mut self, parent: &Directory, name: &OsStr) -> io::Result<()> {
         let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         let metadata = match open_confined(parent, name, OFlags::PATH | OFlags::NOFOLLOW, how) {
@@ -65,7 +77,10 @@ impl Export<'_> {
         };
 
         if !metadata.is_dir() && metadata.nlink() > 1 {
-            let inode = (metadata.dev(), metadata.ino());
+            let inode = Inode {
+                device: metadata.dev(),
+                number: metadata.ino(),
+            };
             if let Some(path) = self.linked.get(&inode).cloned() {
                 let name = name.as_bytes().to_vec();
                 return self.emit(&Frame::HardLink { name, path });
@@ -84,6 +99,7 @@ impl Export<'_> {
         }
     }
 
+    /// Sends the entry's [`Frame::File`].
     fn describe(
         &mut self,
         parent: &Directory,
@@ -106,13 +122,15 @@ impl Export<'_> {
         } else if kind.is_block_device() || kind.is_char_device() {
             file.device = metadata.rdev();
         }
-        self.digest.update(&serde_json::to_vec(&file)?);
 
+        // The time is set afterwards, so that the digest leaves it out.
+        self.digest.update(&serde_json::to_vec(&file)?);
         file.modified_s = metadata.mtime();
         file.modified_ns = metadata.mtime_nsec();
         Frame::File(file).write(self.out)
     }
 
+    /// Reads the extended attributes that travel, in the order of their names.
     fn attributes(&mut self, path: &Path) -> io::Result<Vec<Attribute>> {
         let buffer = &mut self.buffer[..ATTRIBUTE_BYTES];
         let len = match llistxattr(path, &mut *buffer) {
@@ -147,10 +165,12 @@ impl Export<'_> {
         self.emit(&Frame::Close)
     }
 
+    /// Sends the extents of a regular file, widened to whole blocks, and skips its holes.
     fn data(&mut self, file: &std::fs::File, size: u64) -> io::Result<()> {
         let mut offset = 0;
         while offset < size {
             let start = match seek(file, SeekFrom::Data(offset)) {
+                // The rest of the file is a hole.
                 Err(Errno::NXIO) => break,
                 start => start?,
             };
@@ -184,6 +204,7 @@ impl Export<'_> {
         Ok(len)
     }
 
+    /// Sends a frame that counts in the digest as it is.
     fn emit(&mut self, frame: &Frame) -> io::Result<()> {
         self.digest.update(&serde_json::to_vec(frame)?);
         frame.write(self.out)

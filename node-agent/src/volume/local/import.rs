@@ -12,7 +12,7 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, XattrFlags};
 
-use super::stream::{File, Frame, invalid, path_of, travels};
+use super::stream::{Attribute, File, Frame, invalid, path_of, travels};
 use crate::io::directory::{Directory, component, set_time};
 use crate::io::with_path;
 use crate::limits::MOVED_DEPTH_MAX;
@@ -41,6 +41,7 @@ pub(super) fn read(parent: &Directory, name: &str, input: &mut dyn Read) -> io::
 }
 
 impl Import<'_> {
+    /// Creates the entries of `directory`, up to its [`Frame::Close`].
     fn children(&mut self, directory: &Directory, depth: usize) -> io::Result<()> {
         if depth > MOVED_DEPTH_MAX {
             return Err(invalid("directories are nested too deeply"));
@@ -77,10 +78,11 @@ impl Import<'_> {
             special => rustix::fs::mknodat(parent, name, special, Mode::empty(), file.device)?,
         }
 
-        // This comes last, because new entries would inherit a directory's ACL, and change its time.
+        // The metadata come last: new entries would inherit a directory's ACL, and change its time.
         set_metadata(parent, name, file).map_err(|error| with_path(Path::new(name), error))
     }
 
+    /// Fills a regular file, up to its [`Frame::Close`].
     fn data(&mut self, mut file: std::fs::File, size: u64) -> io::Result<()> {
         loop {
             match Frame::read(self.input)? {
@@ -95,19 +97,16 @@ impl Import<'_> {
         }
     }
 
+    /// Makes `name` a hard link to the file at `path`, whose components start below the root.
     fn link(&self, parent: &Directory, name: &OsStr, path: &[Vec<u8>]) -> io::Result<()> {
-        let (first_name, directories) = path.split_last().ok_or_else(out_of_order)?;
+        let (original, directories) = path.split_last().ok_or_else(out_of_order)?;
         let mut holder = self.root.enter("")?;
         for directory in directories {
             holder = holder.enter_same_mount(checked(directory)?)?;
         }
-        Ok(rustix::fs::linkat(
-            &holder,
-            checked(first_name)?,
-            parent,
-            name,
-            AtFlags::empty(),
-        )?)
+
+        rustix::fs::linkat(&holder, checked(original)?, parent, name, AtFlags::empty())?;
+        Ok(())
     }
 }
 
@@ -117,34 +116,30 @@ fn set_metadata(parent: &Directory, name: &OsStr, file: &File) -> io::Result<()>
     // The owner comes first, because a change clears the set-user-id bit and file capabilities.
     lchown(&path, Some(file.owner), Some(file.group))?;
 
-    for attribute in file
-        .attributes
-        .iter()
-        .filter(|attribute| travels(&attribute.name))
-    {
-        let name = attribute.name.as_slice();
-        rustix::fs::lsetxattr(&path, name, &attribute.value, XattrFlags::empty()).map_err(
-            |error| {
-                io::Error::other(format!(
-                    "cannot set the attribute {}: {error}",
-                    name.escape_ascii()
-                ))
-            },
-        )?;
+    for attribute in &file.attributes {
+        if travels(&attribute.name) {
+            set_attribute(&path, attribute)?;
+        }
     }
+
     // A symlink has no mode, and `chmod` would follow it.
     if FileType::from_raw_mode(file.mode) != FileType::Symlink {
-        rustix::fs::chmodat(
-            parent,
-            name,
-            Mode::from_raw_mode(file.mode),
-            AtFlags::empty(),
-        )?;
+        let mode = Mode::from_raw_mode(file.mode);
+        rustix::fs::chmodat(parent, name, mode, AtFlags::empty())?;
     }
 
     set_time(parent.as_fd(), name, (file.modified_s, file.modified_ns))
 }
 
+fn set_attribute(path: &Path, attribute: &Attribute) -> io::Result<()> {
+    let Attribute { name, value } = attribute;
+    rustix::fs::lsetxattr(path, name.as_slice(), value, XattrFlags::empty()).map_err(|error| {
+        let name = name.escape_ascii();
+        io::Error::other(format!("cannot set the attribute {name}: {error}"))
+    })
+}
+
+/// Refuses a name that is not a single component of a path.
 fn checked(name: &[u8]) -> io::Result<&OsStr> {
     component(OsStr::from_bytes(name))
 }

@@ -32,17 +32,21 @@ pub(super) enum Frame {
         offset: u64,
         len: u64,
     },
+    /// The entries of a directory, or the data of a regular file, end here.
     Close,
+    /// The volume is complete, and the sender has computed this digest of it.
     End {
         digest: Vec<u8>,
     },
+    /// The sender gives up, for this reason.
     Failed(String),
 }
 
+/// An entry of any type, without its contents.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct File {
-    /// Empty for the root.
+    /// The name is empty for the root.
     pub name: Vec<u8>,
     /// The mode includes the file's type.
     pub mode: u32,
@@ -73,7 +77,7 @@ impl Frame {
         out.write_all(&json)
     }
 
-    /// The sender's failure becomes an error.
+    /// Reads the next frame. A [`Self::Failed`] becomes an error.
     pub(super) fn read(input: &mut dyn Read) -> io::Result<Self> {
         let mut len = [0; 8];
         input.read_exact(&mut len)?;
@@ -91,11 +95,13 @@ impl Frame {
     }
 }
 
+/// Whether an extended attribute of this name is copied with its file.
 pub(super) fn travels(attribute: &[u8]) -> bool {
     !OF_THE_MACHINE.contains(&attribute)
 }
 
-/// A path to an entry for the calls that take no descriptor. Only its last component is the pod's.
+/// Returns a path to an entry, for the calls that take no descriptor. The pod controls only the last
+/// component.
 pub(super) fn path_of(parent: &Directory, name: impl AsRef<Path>) -> PathBuf {
     Path::new(&format!("/proc/self/fd/{}", parent.as_fd().as_raw_fd())).join(name)
 }

@@ -35,7 +35,7 @@ fn exported(volumes: &LocalVolumes) -> Vec<u8> {
     stream
 }
 
-/// Why the stream is refused. Nothing of it may stay.
+/// Returns why the stream is refused, and checks that nothing of it stays.
 #[track_caller]
 fn refusal(mut stream: &[u8]) -> String {
     let (_dir, target) = node(&[]);
@@ -82,7 +82,10 @@ fn a_short_disk_costs_the_oldest_kept_volume_and_none_in_use() {
 #[test]
 fn what_a_crash_has_left_is_deleted_and_never_restored() {
     let (_dir, volumes) = node(&["pvc-a.removing", "pvc-b.arriving", "pvc-c.arriving"]);
-    assert!(volumes.restore("pvc-a").is_err() && volumes.restore("pvc-b").is_err());
+    for volume in ["pvc-a", "pvc-b"] {
+        let error = volumes.restore(volume).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::NotFound, "{volume}");
+    }
 
     let _writer = volumes
         .lock(&Entry::parse("pvc-c.arriving").unwrap())
@@ -152,34 +155,48 @@ fn a_copy_has_the_owners_modes_links_attributes_and_holes_of_its_source() {
 }
 
 #[test]
-fn a_damaged_incomplete_or_abandoned_copy_leaves_nothing() {
+fn an_incomplete_copy_leaves_nothing() {
     let (_dir, source) = node(&["pvc-a"]);
     let stream = exported(&source);
+
     for len in [0, stream.len() / 2, stream.len() - 1] {
         refusal(&stream[..len]);
     }
+}
 
-    let mut damaged = stream.clone();
-    damaged[stream
-        .windows(5)
-        .position(|bytes| bytes == b"pvc-a")
-        .unwrap()] = b'x';
-    assert_eq!(refusal(&damaged), "the copy differs from its source");
+#[test]
+fn a_damaged_copy_leaves_nothing() {
+    let (_dir, source) = node(&["pvc-a"]);
+    let mut stream = exported(&source);
+    let contents = stream.windows(5).position(|bytes| bytes == b"pvc-a");
 
+    stream[contents.unwrap()] = b'x';
+
+    assert_eq!(refusal(&stream), "the copy differs from its source");
+}
+
+#[test]
+fn an_abandoned_copy_leaves_nothing() {
+    let (_dir, source) = node(&["pvc-a"]);
     let (_dir, target) = node(&[]);
-    target
-        .import("pvc-b", None, &mut &stream[..], &|| false)
-        .unwrap_err();
-    assert!(names(&target).is_empty());
+    let stream = exported(&source);
 
-    fs::create_dir_all(
-        source
-            .dir
-            .join("pvc-a")
-            .join("d/".repeat(MOVED_DEPTH_MAX + 1)),
-    )
-    .unwrap();
-    assert!(refusal(&exported(&source)).contains("nested too deeply"));
+    let imported = target.import("pvc-b", None, &mut &stream[..], &|| false);
+
+    let error = imported.unwrap_err();
+    assert_eq!(error.to_string(), "nobody waits for the copy");
+    assert!(names(&target).is_empty());
+}
+
+#[test]
+fn a_volume_that_is_nested_too_deeply_leaves_nothing() {
+    let (_dir, source) = node(&["pvc-a"]);
+    let deepest = "d/".repeat(MOVED_DEPTH_MAX + 1);
+    fs::create_dir_all(source.dir.join("pvc-a").join(deepest)).unwrap();
+
+    let why = refusal(&exported(&source));
+
+    assert!(why.contains("nested too deeply"), "{why}");
 }
 
 #[test]
