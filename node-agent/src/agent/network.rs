@@ -28,10 +28,11 @@ use crate::network::services::router::Router;
 use crate::network::services::routes::NodeView;
 use crate::network::siblings::Siblings;
 
+/// What the network's drivers need of the agent.
 pub(super) struct Network<'a> {
     pub agent: &'a Agent,
     pub node: &'a Node,
-    /// `None` if the pod network could not be set up.
+    /// The node's ranges of pod addresses, or `None` if the pod network could not be set up.
     pub ranges: Option<Networks>,
     pub disabled: &'a Disabled,
     pub services: &'a Services,
@@ -40,7 +41,7 @@ pub(super) struct Network<'a> {
 }
 
 impl Network<'_> {
-    /// Also keeps a spare sandbox. Never returns.
+    /// Runs the drivers and the data plane's supervisor, and keeps a spare sandbox. Never returns.
     pub(super) async fn serve(
         self,
         predecessor: Predecessor,
@@ -88,19 +89,11 @@ impl Network<'_> {
         };
 
         // A CNI plugin routes between nodes itself.
-        let routes = self
-            .ranges
-            .filter(|_| config.network != Mode::Cni)
-            .map(|ranges| {
-                routes::driver::follow(
-                    client(),
-                    config,
-                    self.node,
-                    ranges,
-                    outcome,
-                    self.damage.clone(),
-                )
-            });
+        let routed_ranges = self.ranges.filter(|_| config.network != Mode::Cni);
+        let routes = routed_ranges.map(|ranges| {
+            let damage = self.damage.clone();
+            routes::driver::follow(client(), config, self.node, ranges, outcome, damage)
+        });
 
         tokio::join!(
             Box::pin(runtime.keep_spare()),
@@ -116,8 +109,11 @@ impl Network<'_> {
 
     /// Opens the node's DNS server, to which the Service rules then DNAT queries.
     fn listen_for_dns(&self, desired: &Desired) -> Option<DnsListener> {
-        let address = self.agent.runtime.gateway();
-        let address = address.filter(|_| !self.disabled.contains(Part::Dns))?;
+        if self.disabled.contains(Part::Dns) {
+            return None;
+        }
+
+        let address = self.agent.runtime.gateway()?;
         DnsListener::bind(address, desired)
             .inspect_err(|error| tracing::error!(%error, "cannot serve DNS to pods"))
             .ok()

@@ -6,7 +6,7 @@
 //! objects and runs the [`jobs`].
 //!
 //! Each agent starts a data plane of its own release. In the [`succession`] it inherits the sockets
-//! of the previous one, which accepts until the new one has everything, and then drains.
+//! of its predecessor, which accepts until the successor has everything, and then drains.
 
 mod channel;
 mod jobs;

@@ -1,7 +1,7 @@
 //! What the drivers want the [data plane](super::data_plane) to know and to serve.
 //!
-//! A driver states the current objects of a [`Group`], and only those that have changed are sent.
-//! Changes that the data plane has not taken yet replace each other, so a slow one needs no queue.
+//! A driver states the current objects of a [`Group`], and only the changed objects are sent. Changes
+//! that have not been taken yet replace each other, so a slow data plane needs no queue.
 //!
 //! The agent binds all sockets and keeps them open. A data plane that crashes therefore costs no
 //! port, and a driver can report a port that it cannot have.
@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 use super::services::ServiceName;
 
-/// Namespace and name.
+/// The namespace and the name of an object.
 pub(crate) type Name = (String, String);
 
 /// Objects of one kind that a driver replaces together.
@@ -32,7 +32,7 @@ pub(crate) enum Group {
     IngressClasses,
     /// The Secrets with the certificates of Ingresses.
     Certificates,
-    /// The Secrets with their users.
+    /// The Secrets with the users and passwords of Ingresses.
     Passwords,
 }
 
@@ -68,8 +68,10 @@ pub(crate) enum Job {
     Arp(IpAddr),
 }
 
+/// A bound socket, which stays open for as long as any part of the agent holds it.
 pub(crate) type Socket = Arc<OwnedFd>;
 
+/// An object of any kind. It is serialised only when it is sent.
 pub(crate) trait Object: Send + Sync {
     fn json(&self) -> Box<RawValue>;
 }
@@ -80,12 +82,14 @@ impl<T: Serialize + Send + Sync> Object for T {
     }
 }
 
+/// The job of a port, with its socket if the job listens.
 #[derive(Clone)]
 pub(crate) struct Served {
     pub job: Arc<Job>,
     pub socket: Option<Socket>,
 }
 
+/// The latest state of an object that has changed.
 pub(crate) struct Change {
     pub group: Group,
     pub name: Name,
@@ -97,7 +101,8 @@ pub(crate) struct Change {
 pub(crate) struct Batch {
     pub objects: Vec<Change>,
     pub ports: Vec<(Port, Option<Served>)>,
-    /// Until the data plane has closed these too, their ports cannot be bound again, only reused.
+    /// The sockets of closed ports. Until the data plane has closed its copies, their addresses
+    /// cannot be bound again, so [`Desired::socket`] must still find them.
     _closing: Vec<Socket>,
 }
 
@@ -107,6 +112,7 @@ impl Batch {
     }
 }
 
+/// The state that the data plane should have, and which parts of it have not been sent yet.
 #[derive(Default)]
 pub(crate) struct Desired {
     state: Mutex<State>,
@@ -137,10 +143,8 @@ impl Desired {
         let mut new = BTreeMap::new();
         for (name, object) in objects {
             let object: Arc<dyn Object> = object;
-            if !old
-                .remove(&name)
-                .is_some_and(|old| Arc::ptr_eq(&old, &object))
-            {
+            let previous = old.remove(&name);
+            if !previous.is_some_and(|previous| Arc::ptr_eq(&previous, &object)) {
                 state.unsent_objects.insert((group.clone(), name.clone()));
             }
             new.insert(name, object);
@@ -154,7 +158,7 @@ impl Desired {
         self.changed.notify_one();
     }
 
-    /// The socket that this port has already, or else a new one.
+    /// Returns the socket that the port has already, or else binds a socket.
     pub(crate) fn socket(
         &self,
         port: &Port,
@@ -180,7 +184,8 @@ impl Desired {
         self.changed.notify_one();
     }
 
-    /// There is no guard that calls this: the drivers of an agent that stops must close nothing.
+    /// Stops serving a port. No guard does so when it is dropped, because the drivers of an agent
+    /// that stops must close nothing.
     pub(crate) fn close(&self, port: &Port) {
         let mut state = self.state.lock();
         if let Some(served) = state.ports.remove(port) {
@@ -208,36 +213,29 @@ impl Desired {
         }
     }
 
+    /// Returns the changes that have not been sent, and counts them as sent.
     pub(crate) fn take_batch(&self) -> Batch {
-        let state = &mut *self.state.lock();
-        let object = |(group, name): (Group, Name)| {
-            let object = state
-                .objects
-                .get(&group)
-                .and_then(|all| all.get(&name))
-                .cloned();
-            Change {
+        let mut state = self.state.lock();
+        let mut batch = Batch {
+            _closing: std::mem::take(&mut state.closing),
+            ..Batch::default()
+        };
+
+        for (group, name) in std::mem::take(&mut state.unsent_objects) {
+            let objects = state.objects.get(&group);
+            let object = objects.and_then(|objects| objects.get(&name)).cloned();
+            batch.objects.push(Change {
                 group,
                 name,
                 object,
-            }
-        };
-        let port = |port: Port| {
-            let served = state.ports.get(&port).cloned();
-            (port, served)
-        };
-
-        Batch {
-            objects: std::mem::take(&mut state.unsent_objects)
-                .into_iter()
-                .map(object)
-                .collect(),
-            ports: std::mem::take(&mut state.unsent_ports)
-                .into_iter()
-                .map(port)
-                .collect(),
-            _closing: std::mem::take(&mut state.closing),
+            });
         }
+
+        for port in std::mem::take(&mut state.unsent_ports) {
+            let served = state.ports.get(&port).cloned();
+            batch.ports.push((port, served));
+        }
+        batch
     }
 
     /// Waits until there may be a new batch.
@@ -273,19 +271,14 @@ mod tests {
     }
 
     fn sent(desired: &Desired) -> Vec<String> {
-        let objects = desired.take_batch().objects.into_iter();
-        objects
-            .map(
-                |Change {
-                     name: (_, name),
-                     object,
-                     ..
-                 }| match object {
-                    Some(object) => format!("{name}={}", object.json()),
-                    None => format!("-{name}"),
-                },
-            )
-            .collect()
+        let describe = |change: &Change| {
+            let (_namespace, name) = &change.name;
+            match &change.object {
+                Some(object) => format!("{name}={}", object.json()),
+                None => format!("-{name}"),
+            }
+        };
+        desired.take_batch().objects.iter().map(describe).collect()
     }
 
     #[test]

@@ -30,32 +30,43 @@ const READ_BYTES: usize = 16 << 10;
 /// An order from an agent to its own data plane, which is of the same release.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Order {
-    /// The first order.
+    /// Configures the data plane. It is the first order, and comes only once.
     Start(Settings),
+    /// Sets an object to this JSON, or removes the object.
     Object(Group, Name, Option<Box<RawValue>>),
-    /// Comes with the port's socket.
+    /// Starts to serve a port, or changes how. The frame carries the port's socket.
     Serve(Port, Arc<Job>),
     Close(Port),
-    /// Carries out the orders since the last commit. Answered with [`Done`].
+    /// Carries out the orders since the last commit. The answer is [`Done`].
     Commit,
-    /// Replaces the predecessor in this run directory. Answered with [`Done`].
+    /// Replaces the predecessor in this run directory. The answer is [`Done`].
     TakeOver(PathBuf),
 }
 
+/// The data plane's answer to an order that it has carried out.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Done;
 
+/// The part of the agent's configuration that the data plane needs.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Settings {
     pub cluster_domain: String,
     pub resolv_conf: Option<PathBuf>,
     pub trusted_proxies: Vec<String>,
-    /// Without an agent for so long, the data plane closes all ports but those of DNS.
+    /// After this long without an agent, the data plane closes all ports except for DNS.
     pub unattended_max: Duration,
 }
 
+/// A message that has arrived, with the descriptor that its sender has attached.
+pub(super) struct Frame<T> {
+    pub message: T,
+    pub descriptor: Option<OwnedFd>,
+}
+
+/// One end of a connection.
 pub(super) struct Channel {
     stream: UnixStream,
+    /// The bytes and descriptors that have been read, but not yet returned as a frame.
     received: BytesMut,
     descriptors: VecDeque<OwnedFd>,
 }
@@ -69,6 +80,7 @@ impl Channel {
         }
     }
 
+    /// Sends one frame. It is not cancel safe: the peer could be left with a part of the frame.
     pub(super) async fn send(
         &mut self,
         message: &impl Serialize,
@@ -83,6 +95,7 @@ impl Channel {
         ]
         .concat();
 
+        // The descriptor travels with the first bytes, so it arrives no later than its header.
         let start = || {
             let descriptors = descriptor.map(|descriptor| descriptor.as_fd());
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -90,46 +103,46 @@ impl Channel {
             if descriptors.is_some() {
                 control.push(SendAncillaryMessage::ScmRights(descriptors.as_slice()));
             }
+
             let bytes = [IoSlice::new(&frame)];
-            Ok(sendmsg(
-                &self.stream,
-                &bytes,
-                &mut control,
-                SendFlags::NOSIGNAL,
-            )?)
+            sendmsg(&self.stream, &bytes, &mut control, SendFlags::NOSIGNAL)
+                .map_err(io::Error::from)
         };
         let sent = self.stream.async_io(Interest::WRITABLE, start).await?;
         self.stream.write_all(&frame[sent..]).await
     }
 
-    /// Fails with `UnexpectedEof` once the peer has gone. Cancel safe.
-    pub(super) async fn receive<T: DeserializeOwned>(
-        &mut self,
-    ) -> io::Result<(T, Option<OwnedFd>)> {
+    /// Receives one frame, or fails with `UnexpectedEof` once the peer has gone. It is cancel safe.
+    pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<Frame<T>> {
         self.fill(HEADER_BYTES).await?;
         let mut header = &self.received[..HEADER_BYTES];
         let length = header.get_u32_le() as usize;
         let has_descriptor = header.get_u8() != 0;
 
         self.fill(HEADER_BYTES + length).await?;
-        let frame = self.received.split_to(HEADER_BYTES + length);
-        let message = serde_json::from_slice(&frame[HEADER_BYTES..])?;
-        if !has_descriptor {
-            return Ok((message, None));
-        }
+        let bytes = self.received.split_to(HEADER_BYTES + length);
+        let message = serde_json::from_slice(&bytes[HEADER_BYTES..])?;
 
-        match self.descriptors.pop_front() {
-            Some(descriptor) => Ok((message, Some(descriptor))),
-            // The kernel drops a descriptor for which the receiver has no room.
-            None => Err(io::Error::other("too many open files to receive a socket")),
-        }
+        let descriptor = has_descriptor.then(|| self.take_descriptor()).transpose()?;
+        Ok(Frame {
+            message,
+            descriptor,
+        })
     }
 
-    /// Waits for the end of a peer that has nothing to say. Cancel safe.
+    fn take_descriptor(&mut self) -> io::Result<OwnedFd> {
+        // The kernel drops a descriptor for which the receiver has no room.
+        self.descriptors
+            .pop_front()
+            .ok_or_else(|| io::Error::other("too many open files to receive a socket"))
+    }
+
+    /// Waits for the end of a peer that has nothing to say. It is cancel safe.
     pub(super) async fn closed(&mut self) {
         while self.receive::<Box<RawValue>>().await.is_ok() {}
     }
 
+    /// Reads until at least `length` bytes are buffered.
     async fn fill(&mut self, length: usize) -> io::Result<()> {
         while self.received.len() < length {
             let read = || {

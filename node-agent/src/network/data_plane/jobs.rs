@@ -28,6 +28,7 @@ use crate::network::services::health_ports;
 use crate::runtime::announce;
 use crate::supervision::essential;
 
+/// The servers of a data plane, and what they share.
 pub(super) struct Jobs {
     pub mirror: Mirror,
     running: BTreeMap<Port, Running>,
@@ -38,6 +39,7 @@ pub(super) struct Jobs {
     retired: CancellationToken,
 }
 
+/// The server of one port.
 struct Running {
     accepting: AbortOnDropHandle<()>,
     /// The socket is kept for the successor.
@@ -45,6 +47,7 @@ struct Running {
     gateway: Option<Gateway>,
 }
 
+/// What lets a Gateway's port change its rules, or close its own connections.
 struct Gateway {
     rules: watch::Sender<GatewayPort>,
     connections: Connections,
@@ -88,6 +91,7 @@ impl Jobs {
         all.filter_map(|(port, running)| Some((port, running.socket.as_ref()?)))
     }
 
+    /// Starts to serve a port, in place of the job that the port had.
     pub(super) async fn serve(
         &mut self,
         port: Port,
@@ -112,11 +116,9 @@ impl Jobs {
             }
             Job::Gateway { number, listeners } => {
                 let rules = GatewayPort::new(*number, listeners.clone());
-                let is_encrypted = rules.is_encrypted();
-
                 // Open connections get the new rules, unless they have the wrong protocol for them.
-                let old = self.running.get(&port).and_then(|it| it.gateway.as_ref());
-                if let Some(old) = old.filter(|it| it.rules.borrow().is_encrypted() == is_encrypted)
+                if let Some(old) = self.gateway_at(&port)
+                    && old.is_encrypted() == rules.is_encrypted()
                 {
                     old.rules.send_replace(rules);
                     return Ok(());
@@ -126,11 +128,7 @@ impl Jobs {
                     rules: watch::Sender::new(rules),
                     connections: self.connections.part(),
                 });
-                let tls = is_encrypted.then(|| server::gateway_tls(new.rules.subscribe()));
-                let rules = Rules::Gateway(new.rules.subscribe());
-                let proxy =
-                    Proxy::new(rules, self.mirror.services.clone(), new.connections.clone());
-                server::serve(listener()?, tls, proxy).boxed()
+                new.serve(listener()?, &self.mirror)
             }
             Job::HealthCheck { response } => {
                 health_ports::serve(listener()?, response.clone()).boxed()
@@ -149,7 +147,12 @@ impl Jobs {
         Ok(())
     }
 
-    /// Returns when the socket is closed. The connections of a Gateway end, and others go on.
+    fn gateway_at(&self, port: &Port) -> Option<&Gateway> {
+        self.running.get(port)?.gateway.as_ref()
+    }
+
+    /// Stops serving a port, and returns when its socket is closed. The connections of a Gateway
+    /// end, and all other connections go on.
     pub(super) async fn close(&mut self, port: &Port) {
         let Some(running) = self.running.remove(port) else {
             return;
@@ -163,7 +166,8 @@ impl Jobs {
         let _ = running.accepting.await;
     }
 
-    /// Clients outside can turn to another node, but this node's pods have no other resolver.
+    /// Closes the ports that clients outside use, so that they turn to another node. DNS stays,
+    /// because this node's pods have no other resolver.
     pub(super) fn close_all_but_dns(&mut self) {
         self.running
             .retain(|port, _| matches!(port, Port::DnsOverUdp(_) | Port::DnsOverTcp(_)));
@@ -187,6 +191,22 @@ impl Drop for Jobs {
     fn drop(&mut self) {
         self.retired.cancel();
         self.connections.close();
+    }
+}
+
+impl Gateway {
+    fn is_encrypted(&self) -> bool {
+        self.rules.borrow().is_encrypted()
+    }
+
+    /// Returns the future that accepts the Gateway's connections.
+    fn serve(&self, listener: TcpListener, mirror: &Mirror) -> BoxFuture<'static, ()> {
+        let tls = self
+            .is_encrypted()
+            .then(|| server::gateway_tls(self.rules.subscribe()));
+        let rules = Rules::Gateway(self.rules.subscribe());
+        let proxy = Proxy::new(rules, mirror.services.clone(), self.connections.clone());
+        server::serve(listener, tls, proxy).boxed()
     }
 }
 

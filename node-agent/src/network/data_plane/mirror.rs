@@ -56,7 +56,8 @@ impl Mirror {
         })
     }
 
-    /// Changes of Ingresses and certificates take effect with [`Self::publish`].
+    /// Sets an object, or removes it if there is no `json`. Changes of Ingresses, their classes and
+    /// their certificates take effect only with [`Self::publish`].
     pub(super) fn set(&mut self, group: Group, name: Name, json: Option<&RawValue>) {
         match group {
             Group::Service(service) => {
@@ -65,8 +66,9 @@ impl Mirror {
             }
             Group::Slices(service) => {
                 let slice = parse(&name, json);
+                let (_namespace, name) = name;
                 self.services
-                    .edit(service, |entry| replace(&mut entry.slices, name.1, slice));
+                    .edit(service, |entry| replace(&mut entry.slices, name, slice));
             }
             Group::Ingresses => {
                 let ingress = parse(&name, json);
@@ -90,12 +92,13 @@ impl Mirror {
         }
     }
 
+    /// Rebuilds the routing table and the certificates, if they are stale.
     pub(super) fn publish(&mut self) {
         if !std::mem::take(&mut self.is_stale) {
             return;
         }
 
-        // The agent has left out the Ingresses on which this would panic.
+        // The agent has left out the Ingresses on which building the table would panic.
         let ingresses = || self.ingresses.values().map(Arc::as_ref);
         let shared = shared_hosts(self.classes.values().map(Arc::as_ref));
         let owners = HostOwners::new(ingresses(), shared);
@@ -108,7 +111,8 @@ impl Mirror {
     }
 }
 
-/// An unreadable object counts as absent. An error would stop the data plane again and again.
+/// Parses an object. An unreadable object counts as absent, because an error would stop the data
+/// plane again and again.
 fn parse<T: DeserializeOwned>((namespace, name): &Name, json: Option<&RawValue>) -> Option<Arc<T>> {
     let parsed = objects::parse(json?.get());
     // The message of the error may quote a Secret.

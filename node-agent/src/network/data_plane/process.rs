@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep};
 
-use super::channel::{Channel, Done, Order};
+use super::channel::{Channel, Done, Frame, Order};
 use super::jobs::Jobs;
 use super::succession::Handover;
 use crate::limits::DATA_PLANE_CHECK_INTERVAL;
@@ -49,9 +49,9 @@ impl DataPlane {
     }
 }
 
-/// An error ends the data plane at once, and its agent starts another.
+/// Runs the whole life of a data plane. An error ends it at once, and its agent starts another.
 pub(super) async fn serve(mut agent: Channel) -> io::Result<()> {
-    let (Order::Start(settings), _) = agent.receive().await? else {
+    let Order::Start(settings) = agent.receive().await?.message else {
         return Err(io::Error::other("the first order has no settings"));
     };
     let mut jobs = Jobs::new(&settings)?;
@@ -66,7 +66,7 @@ pub(super) async fn serve(mut agent: Channel) -> io::Result<()> {
         return Err(end);
     }
 
-    // One that has not taken over leaves the ports to its predecessor.
+    // A data plane that has not taken over leaves the ports to its predecessor.
     if let Some(handover) = handover {
         await_successor(handover, &mut jobs, settings.unattended_max).await;
     }
@@ -74,6 +74,7 @@ pub(super) async fn serve(mut agent: Channel) -> io::Result<()> {
     Ok(())
 }
 
+/// Carries out the agent's orders until an error occurs. Sets `handover` once it has taken over.
 async fn follow(
     agent: &mut Channel,
     jobs: &mut Jobs,
@@ -82,28 +83,31 @@ async fn follow(
     // An agent that ends halfway through a batch must not leave half of it in force.
     let mut batch = Vec::new();
     loop {
-        match agent.receive().await? {
-            (Order::Commit, _) => {
+        let frame: Frame<Order> = agent.receive().await?;
+        match &frame.message {
+            Order::Commit => {
                 commit(std::mem::take(&mut batch), jobs).await?;
                 agent.send(&Done, None).await?;
             }
-            (Order::TakeOver(run_dir), _) => {
-                *handover = Some(Handover::offer(&run_dir)?);
+            Order::TakeOver(run_dir) => {
+                *handover = Some(Handover::offer(run_dir)?);
                 agent.send(&Done, None).await?;
             }
-            order => batch.push(order),
+            Order::Start(_) | Order::Object(..) | Order::Serve(..) | Order::Close(_) => {
+                batch.push(frame);
+            }
         }
     }
 }
 
-/// Objects come before ports.
-async fn commit(batch: Vec<(Order, Option<OwnedFd>)>, jobs: &mut Jobs) -> io::Result<()> {
-    for (order, socket) in batch {
-        match order {
+/// Carries out a batch. Its objects come first, and take effect before a port is served.
+async fn commit(batch: Vec<Frame<Order>>, jobs: &mut Jobs) -> io::Result<()> {
+    for frame in batch {
+        match frame.message {
             Order::Object(group, name, json) => jobs.mirror.set(group, name, json.as_deref()),
             Order::Serve(port, job) => {
                 jobs.mirror.publish();
-                jobs.serve(port, &job, socket).await?;
+                jobs.serve(port, &job, frame.descriptor).await?;
             }
             Order::Close(port) => jobs.close(&port).await,
             Order::Start(_) | Order::Commit | Order::TakeOver(_) => {

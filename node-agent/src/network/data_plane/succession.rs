@@ -47,13 +47,15 @@ pub(super) struct Handover {
     run_dir: PathBuf,
     /// The inode of [`SOCKET`]. The listener keeps it from being reused.
     inode: u64,
+    /// The time of [`PORTS_FILE`] when the last agent went. See [`Self::is_replaced`].
     ports_written_at: Option<SystemTime>,
 }
 
 impl Handover {
+    /// Takes charge, by replacing [`SOCKET`] in one step.
     pub(super) fn offer(run_dir: &Path) -> io::Result<Self> {
         let dir = RunDir::open(run_dir)?;
-        // Left by a process that was killed.
+        // A process that was killed may have left the file.
         let _ = std::fs::remove_file(dir.join(NEW_SOCKET));
         let listener = UnixListener::bind(dir.join(NEW_SOCKET))?;
         let inode = std::fs::metadata(dir.join(NEW_SOCKET))?.ino();
@@ -72,6 +74,7 @@ impl Handover {
         Some(Channel::new(stream))
     }
 
+    /// Sends copies of the sockets to an agent that has connected.
     pub(super) async fn lend(
         agent: &mut Channel,
         sockets: impl Iterator<Item = (&Port, &OwnedFd)>,
@@ -86,6 +89,8 @@ impl Handover {
         self.ports_written_at = self.ports_written_at();
     }
 
+    /// Whether another data plane or agent has taken charge.
+    ///
     /// An agent of release 0.4.0 serves everything itself, and never connects. It shows only by
     /// writing the record of the node's ports.
     pub(super) fn is_replaced(&self) -> bool {
@@ -100,7 +105,7 @@ impl Handover {
     }
 }
 
-/// The data plane of the previous agent. It serves at least until this is dropped.
+/// The data plane of the previous agent. It serves at least until this value is dropped.
 #[derive(Default)]
 pub(crate) struct Predecessor {
     pub(super) sockets: Vec<(Port, Socket)>,
@@ -108,7 +113,8 @@ pub(crate) struct Predecessor {
 }
 
 impl Predecessor {
-    /// One that does not answer is killed, to free its ports.
+    /// Borrows the sockets of the data plane in charge, if any. A data plane that does not answer is
+    /// killed, to free its ports.
     pub(crate) async fn find(run_dir: &Path) -> Self {
         let Some(stream) = connect(run_dir).await else {
             return Self::default();
@@ -128,9 +134,13 @@ impl Predecessor {
     async fn borrow(stream: UnixStream) -> io::Result<Self> {
         let mut connection = Channel::new(stream);
         let mut sockets = Vec::new();
-        while let (port, Some(socket)) = connection.receive::<Value>().await? {
-            // A later release may serve what this one does not know.
-            if let Ok(port) = serde_json::from_value(port) {
+        loop {
+            let frame = connection.receive::<Value>().await?;
+            let Some(socket) = frame.descriptor else {
+                break;
+            };
+            // A later release may serve a kind of port that this release does not know.
+            if let Ok(port) = serde_json::from_value(frame.message) {
                 sockets.push((port, Arc::new(socket)));
             }
         }

@@ -27,17 +27,19 @@ use crate::limits::{
     DATA_PLANE_ANSWER_TIMEOUT, DATA_PLANE_RESTART_FIRST, DATA_PLANE_RESTART_MAX,
     DATA_PLANE_UNATTENDED_MAX,
 };
-use crate::network::desired::{self, Batch, Change, Desired, Port, Served};
+use crate::network::desired::{self, Batch, Desired, Port, Served};
 use crate::network::services::Backend;
 use crate::network::services::routes::GatewayPorts;
 use crate::runtime::Runtime;
 
+/// Keeps a data plane running, and informed of what is desired.
 pub(crate) struct Supervisor {
     pub(super) desired: Arc<Desired>,
     pub(super) settings: Settings,
     pub(super) run_dir: PathBuf,
     /// Whether the data plane can outlive this agent.
     pub(super) is_separate: bool,
+    /// The previous agent's data plane, until the agent's own has taken over.
     pub(super) predecessor: Option<Predecessor>,
 }
 
@@ -68,7 +70,7 @@ impl Supervisor {
         }
     }
 
-    /// Where the predecessor serves Gateways. The kernel's rules must go on leading there.
+    /// Returns where the predecessor serves Gateways. The kernel's rules must go on leading there.
     pub(crate) fn inherited_gateways(&self) -> GatewayPorts {
         let sockets = self.predecessor.iter().flat_map(|it| &it.sockets);
         sockets
@@ -85,7 +87,8 @@ impl Supervisor {
             .collect()
     }
 
-    /// Never returns. The predecessor is relieved once the desired state is `complete`.
+    /// Runs one data plane after another, and never returns. The predecessor is relieved once the
+    /// desired state is `complete`.
     pub(crate) async fn run(
         mut self,
         runtime: &Runtime,
@@ -116,19 +119,18 @@ impl Supervisor {
     ) -> io::Result<Infallible> {
         let (own, other) = UnixStream::pair()?;
         let mut child = spawn(runtime, arguments, other).await?;
-        // With the agent's standard error, it would keep a pipeline open after the agent's end.
-        tokio::spawn(relay_log(
-            child.stderr.take().expect("invariant: it is piped"),
-        ));
+        // A child that shared the agent's standard error would keep a pipeline open after the
+        // agent's end.
+        let log = child.stderr.take().expect("invariant: stderr is piped");
+        tokio::spawn(relay_log(log));
 
         let Err(error) = self.inform(Channel::new(own), complete).await;
         child.kill().await?;
-        Err(io::Error::other(format!(
-            "{error} ({})",
-            child.wait().await?
-        )))
+        let status = child.wait().await?;
+        Err(io::Error::other(format!("{error} ({status})")))
     }
 
+    /// Runs the data plane as a future of the agent, for a program that cannot start it as a process.
     async fn run_in_agent(&mut self, complete: &CancellationToken) -> io::Result<Infallible> {
         let (own, other) = UnixStream::pair()?;
         tokio::select! {
@@ -152,7 +154,7 @@ impl Supervisor {
 
         let mut has_taken_over = false;
         loop {
-            // Read first, so that the batch has all that was set until then.
+            // The token is read first, so that the batch has all that was set before completion.
             let is_complete = complete.is_cancelled();
             let batch = self.desired.take_batch();
             if !batch.is_empty() {
@@ -195,41 +197,31 @@ async fn spawn(runtime: &Runtime, arguments: &[String], agent: UnixStream) -> io
         .spawn()
 }
 
+/// Copies the data plane's log to the agent's, in whole lines, because the agent writes there too.
 async fn relay_log(log: ChildStderr) {
     let mut log = BufReader::new(log);
     let mut output = tokio::io::stderr();
     let mut line = Vec::new();
 
-    // Whole lines, because the agent writes there too.
-    while log
-        .read_until(b'\n', &mut line)
-        .await
-        .is_ok_and(|count| count > 0)
-    {
+    while let Ok(1..) = log.read_until(b'\n', &mut line).await {
         let _ = output.write_all(&line).await;
         line.clear();
     }
 }
 
+/// Sends a batch, and waits until the data plane has carried it out.
 async fn send(channel: &mut Channel, batch: Batch) -> io::Result<()> {
-    for Change {
-        group,
-        name,
-        object,
-    } in &batch.objects
-    {
-        let json = object.as_deref().map(|object| object.json());
-        channel
-            .send(&Order::Object(group.clone(), name.clone(), json), None)
-            .await?;
+    for change in &batch.objects {
+        let json = change.object.as_deref().map(|object| object.json());
+        let order = Order::Object(change.group.clone(), change.name.clone(), json);
+        channel.send(&order, None).await?;
     }
 
     for (port, served) in &batch.ports {
         match served {
             Some(Served { job, socket }) => {
-                channel
-                    .send(&Order::Serve(port.clone(), job.clone()), socket.as_deref())
-                    .await?;
+                let order = Order::Serve(port.clone(), job.clone());
+                channel.send(&order, socket.as_deref()).await?;
             }
             None => channel.send(&Order::Close(port.clone()), None).await?,
         }
@@ -237,6 +229,7 @@ async fn send(channel: &mut Channel, batch: Batch) -> io::Result<()> {
     ask(channel, &Order::Commit).await
 }
 
+/// Sends an order, and waits for its answer.
 async fn ask(channel: &mut Channel, order: &Order) -> io::Result<()> {
     channel.send(order, None).await?;
     channel.receive::<Done>().await.map(drop)

@@ -77,6 +77,13 @@ impl Agent {
         }
     }
 
+    /// Starts the agent `old`, lets its data plane take charge, and kills the agent.
+    async fn killed_in_charge(run_dir: &Path) -> Self {
+        let mut agent = Self::start(run_dir, "old").await.in_charge(run_dir).await;
+        agent.kill().await;
+        agent
+    }
+
     /// Lets the first data plane of a run directory take over.
     async fn in_charge(self, run_dir: &Path) -> Self {
         self.complete.cancel();
@@ -116,11 +123,7 @@ async fn ask(address: SocketAddr) -> std::io::Result<String> {
 #[tokio::test]
 async fn the_next_agent_takes_the_socket_over_and_the_old_data_plane_ends() {
     let dir = tempfile::tempdir().unwrap();
-    let mut old = Agent::start(dir.path(), "old")
-        .await
-        .in_charge(dir.path())
-        .await;
-    old.kill().await;
+    let mut old = Agent::killed_in_charge(dir.path()).await;
     assert_eq!(ask(old.address).await.unwrap(), "old");
 
     let new = Agent::start(dir.path(), "new").await;
@@ -134,11 +137,7 @@ async fn the_next_agent_takes_the_socket_over_and_the_old_data_plane_ends() {
 #[tokio::test]
 async fn an_agent_that_dies_before_it_takes_over_leaves_the_old_data_plane_in_charge() {
     let dir = tempfile::tempdir().unwrap();
-    let mut old = Agent::start(dir.path(), "old")
-        .await
-        .in_charge(dir.path())
-        .await;
-    old.kill().await;
+    let old = Agent::killed_in_charge(dir.path()).await;
 
     let mut new = Agent::start(dir.path(), "new").await;
     until(async || ask(old.address).await.unwrap() == "new").await;
@@ -152,11 +151,7 @@ async fn an_agent_that_dies_before_it_takes_over_leaves_the_old_data_plane_in_ch
 #[tokio::test]
 async fn a_data_plane_gives_way_to_an_agent_that_does_not_know_it() {
     let dir = tempfile::tempdir().unwrap();
-    let mut old = Agent::start(dir.path(), "old")
-        .await
-        .in_charge(dir.path())
-        .await;
-    old.kill().await;
+    let mut old = Agent::killed_in_charge(dir.path()).await;
 
     let record = dir.path().join(PORTS_FILE);
     // The data plane may notice the end of its agent only after the first write.

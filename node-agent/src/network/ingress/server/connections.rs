@@ -5,16 +5,17 @@ use tokio_util::task::TaskTracker;
 
 #[derive(Clone, Default)]
 pub(crate) struct Connections {
-    /// One for each connection. Once it is closed, responses ask their clients to reconnect.
+    /// Tracks a task for each connection. Once the tracker is closed, responses ask their clients
+    /// to reconnect.
     pub tasks: TaskTracker,
     /// Closes each connection as soon as it has no request.
     pub draining: CancellationToken,
-    /// This token also ends requests and WebSockets.
+    /// Closes each connection at once, with its requests and WebSockets.
     pub(super) closing: CancellationToken,
 }
 
 impl Connections {
-    /// A part that can be closed by itself.
+    /// Returns a group of connections that can be closed by itself, and also ends with the whole.
     pub(crate) fn part(&self) -> Self {
         Self {
             tasks: self.tasks.clone(),
