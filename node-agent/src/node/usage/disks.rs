@@ -4,7 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,6 +12,7 @@ use std::time::Instant;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use rustix::fs::StatVfs;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
@@ -39,8 +40,8 @@ struct Measured {
 }
 
 impl Disks {
-    /// Adds the figures to `summary`. It was made from `sample`, and so has the same pods and
-    /// containers in the same order.
+    /// Adds the figures to `summary`. The summary was made from `sample`, and so has the same pods
+    /// and containers in the same order.
     pub(crate) async fn complete(
         &self,
         summary: &mut Value,
@@ -55,15 +56,8 @@ impl Disks {
         };
 
         let time = sample.at.to_string();
-        let whole = file_system(&disk, &time);
-        let part = |used: DiskUse| {
-            let mut stats = whole.clone();
-            stats["usedBytes"] = used.bytes.into();
-            stats["inodesUsed"] = used.inodes.into();
-            stats
-        };
-
-        summary["node"]["fs"] = whole.clone();
+        let disk = FileSystem::new(&disk, &time);
+        summary["node"]["fs"] = json!(disk);
         summary["node"]["network"] = traffic::stats(&machine::read("/proc/net/dev"), &time);
 
         let claims = claim_stats(files, pods.clone()).await;
@@ -75,44 +69,21 @@ impl Disks {
                 stats["network"] = traffic::stats(&table, &time);
             }
 
-            let pod = pods
-                .iter()
-                .find(|pod| pod.metadata.uid.as_ref() == Some(uid));
-            let Some((pod, Measured { used, logs, .. })) = pod.zip(measured.get(uid)) else {
-                continue;
-            };
-            stats["ephemeral-storage"] = part(used.disk.unwrap_or_default());
+            if let Some(pod) = find_pod(&pods, uid)
+                && let Some(measured) = measured.get(uid)
+            {
+                stats["ephemeral-storage"] =
+                    json!(disk.part(measured.used.disk.unwrap_or_default()));
+                measured.add_containers(stats, account, disk);
 
-            for (position, container) in account.containers.iter().enumerate() {
-                let own = used.containers.iter().find(|it| it.id == container.id);
-                let Some(all) = own.and_then(|it| it.disk) else {
-                    continue;
-                };
-                let log = logs.get(&container.name).copied().unwrap_or_default();
-                stats["containers"][position]["logs"] = part(log);
-                stats["containers"][position]["rootfs"] = part(DiskUse {
-                    bytes: all.bytes.saturating_sub(log.bytes),
-                    inodes: all.inodes.saturating_sub(log.inodes),
-                });
+                let mut volumes = measured.empty_dirs(disk);
+                volumes.extend(claimed_volumes(pod, &claims, &time));
+                stats["volume"] = json!(volumes);
             }
-
-            let named = |mut stats: Value, name: &str| {
-                stats["name"] = name.into();
-                stats
-            };
-            let empty_dirs = used.volumes.iter();
-            let empty_dirs = empty_dirs.map(|(name, used)| named(part(*used), name));
-            let volumes = spec_of(pod).volumes.iter().flatten();
-            let of_claims = volumes.filter_map(|volume| {
-                let key = (pod.namespace()?, claim_of(pod, volume)?.0);
-                let mut stats = named(file_system(claims.get(&key)?, &time), &volume.name);
-                stats["pvcRef"] = json!({"namespace": key.0, "name": key.1});
-                Some(stats)
-            });
-            stats["volume"] = empty_dirs.chain(of_claims).collect();
         }
     }
 
+    /// Walks the files of the pods whose figures are missing or too old, and returns all figures.
     async fn measure(
         &self,
         sample: &Sample,
@@ -127,10 +98,7 @@ impl Disks {
             known.retain(|_, measured| measured.at.elapsed() < DISK_USAGE_AGE_MAX);
             for account in &accounts {
                 let uid = &account.total.id;
-                if let Some(pod) = pods
-                    .iter()
-                    .find(|pod| pod.metadata.uid.as_ref() == Some(uid))
-                {
+                if let Some(pod) = find_pod(&pods, uid) {
                     let entry = known.entry(uid.clone());
                     entry.or_insert_with(|| Measured::of(pod, account, &files));
                 }
@@ -164,17 +132,108 @@ impl Measured {
             used: disk_usage::add(files, pod, used),
         }
     }
+
+    /// Adds `logs` and `rootfs` to the containers in a pod's `stats`.
+    fn add_containers(&self, stats: &mut Value, account: &PodAccount, disk: FileSystem<'_>) {
+        for (index, container) in account.containers.iter().enumerate() {
+            let own = self.used.containers.iter().find(|it| it.id == container.id);
+            let Some(total) = own.and_then(|own| own.disk) else {
+                continue;
+            };
+
+            let logs = self.logs.get(&container.name).copied().unwrap_or_default();
+            let rootfs = DiskUse {
+                bytes: total.bytes.saturating_sub(logs.bytes),
+                inodes: total.inodes.saturating_sub(logs.inodes),
+            };
+            stats["containers"][index]["logs"] = json!(disk.part(logs));
+            stats["containers"][index]["rootfs"] = json!(disk.part(rootfs));
+        }
+    }
+
+    fn empty_dirs<'a>(&self, disk: FileSystem<'a>) -> Vec<VolumeStats<'a>> {
+        let volumes = self.used.volumes.iter().map(|(name, used)| VolumeStats {
+            file_system: disk.part(*used),
+            name: name.clone(),
+            pvc_ref: None,
+        });
+        volumes.collect()
+    }
 }
 
-fn file_system(of: &StatVfs, time: &str) -> Value {
-    let bytes = |blocks: u64| blocks.saturating_mul(of.f_frsize);
-    json!({
-        "time": time,
-        "availableBytes": bytes(of.f_bavail),
-        "capacityBytes": bytes(of.f_blocks),
-        "usedBytes": bytes(of.f_blocks.saturating_sub(of.f_bfree)),
-        "inodes": of.f_files,
-        "inodesFree": of.f_ffree,
-        "inodesUsed": of.f_files.saturating_sub(of.f_ffree),
-    })
+/// Lists the pod's volumes whose claims have been measured.
+fn claimed_volumes<'a>(pod: &Pod, claims: &ClaimStats, time: &'a str) -> Vec<VolumeStats<'a>> {
+    let volumes = spec_of(pod).volumes.iter().flatten();
+    let measured = volumes.filter_map(|volume| {
+        let namespace = pod.namespace()?;
+        let (name, _) = claim_of(pod, volume)?;
+        let status = claims.get(&(namespace.clone(), name.clone()))?;
+        Some(VolumeStats {
+            file_system: FileSystem::new(status, time),
+            name: volume.name.clone(),
+            pvc_ref: Some(ClaimReference { namespace, name }),
+        })
+    });
+    measured.collect()
+}
+
+fn find_pod<'a>(pods: &'a [Pod], uid: &str) -> Option<&'a Pod> {
+    pods.iter()
+        .find(|pod| pod.metadata.uid.as_deref() == Some(uid))
+}
+
+/// The file systems of claims, by namespace and name.
+type ClaimStats = BTreeMap<(String, String), StatVfs>;
+
+/// The summary's `FsStats`.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct FileSystem<'a> {
+    time: &'a str,
+    available_bytes: u64,
+    capacity_bytes: u64,
+    used_bytes: u64,
+    inodes: u64,
+    inodes_free: u64,
+    inodes_used: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct VolumeStats<'a> {
+    #[serde(flatten)]
+    file_system: FileSystem<'a>,
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pvc_ref: Option<ClaimReference>,
+}
+
+#[derive(Serialize)]
+struct ClaimReference {
+    namespace: String,
+    name: String,
+}
+
+impl<'a> FileSystem<'a> {
+    fn new(status: &StatVfs, time: &'a str) -> Self {
+        let bytes = |blocks: u64| blocks.saturating_mul(status.f_frsize);
+        Self {
+            time,
+            available_bytes: bytes(status.f_bavail),
+            capacity_bytes: bytes(status.f_blocks),
+            used_bytes: bytes(status.f_blocks.saturating_sub(status.f_bfree)),
+            inodes: status.f_files,
+            inodes_free: status.f_ffree,
+            inodes_used: status.f_files.saturating_sub(status.f_ffree),
+        }
+    }
+
+    /// Returns the figures of some files: their own usage, and the room of their file system.
+    fn part(self, used: DiskUse) -> Self {
+        Self {
+            used_bytes: used.bytes,
+            inodes_used: used.inodes,
+            ..self
+        }
+    }
 }

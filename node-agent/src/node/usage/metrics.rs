@@ -224,8 +224,8 @@ fn add_traffic(page: &mut Page, sample: &Sample, accounting: &dyn Accounting) {
         .iter()
         .filter_map(|pod| {
             let table = accounting.traffic(&pod.total.id)?;
-            let (_, counters) = interfaces(&table).find(|(name, _)| *name == POD_INTERFACE)?;
-            Some((pod, counters))
+            let interface = interfaces(&table).find(|it| it.name == POD_INTERFACE)?;
+            Some((pod, interface.counters))
         })
         .collect();
 

@@ -1,54 +1,103 @@
-//! The counters of `/proc/net/dev`.
+//! Reads the counters of `/proc/net/dev`, for `/stats/summary` and for the metrics of containers.
 
+use serde::Serialize;
 use serde_json::{Value, json};
 
 pub(super) const POD_INTERFACE: &str = "eth0";
-/// Loopback, and the node's ends of its pods' links, with the built-in network or a CNI plugin.
+/// The prefixes of loopback, and of the node's ends of its pods' links, with the built-in network or
+/// a CNI plugin.
 const VIRTUAL: [&str; 3] = ["lo", "kp", "veth"];
 
-/// Bytes, packets, errors, drops and four more that were received, and then likewise those sent.
-pub(super) type Counters = [u64; 16];
+/// A row has this many columns for what was received, and then as many for what was sent.
+const DIRECTION_COLUMNS: usize = 8;
+const BYTES_COLUMN: usize = 0;
+const ERRORS_COLUMN: usize = 2;
 
-pub(super) fn interfaces(table: &str) -> impl Iterator<Item = (&str, Counters)> {
-    table.lines().filter_map(|line| {
-        let (name, row) = line.split_once(':')?;
-        let numbers = row
-            .split_whitespace()
-            .map_while(|number| number.parse().ok());
-        Some((name.trim(), numbers.collect::<Vec<u64>>().try_into().ok()?))
-    })
+/// A row of the table.
+pub(super) struct Interface<'a> {
+    pub name: &'a str,
+    /// The columns of each direction start with bytes, packets, errors and drops.
+    pub counters: [u64; 2 * DIRECTION_COLUMNS],
 }
 
-/// A `network` of the summary. As a kubelet's, it repeats [`POD_INTERFACE`] at the top.
-pub(super) fn stats(table: &str, time: &str) -> Value {
-    let entry = |(name, counters): (&str, Counters)| {
-        let [
-            rx_bytes,
-            _,
-            rx_errors,
-            _,
-            _,
-            _,
-            _,
-            _,
-            tx_bytes,
-            _,
-            tx_errors,
-            ..,
-        ] = counters;
-        json!({
-            "name": name, "rxBytes": rx_bytes, "rxErrors": rx_errors,
-            "txBytes": tx_bytes, "txErrors": tx_errors,
+/// The summary's `InterfaceStats`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct InterfaceStats<'a> {
+    name: &'a str,
+    rx_bytes: u64,
+    rx_errors: u64,
+    tx_bytes: u64,
+    tx_errors: u64,
+}
+
+impl<'a> Interface<'a> {
+    /// Returns `None` for a line of the table's heading.
+    fn parse(line: &'a str) -> Option<Self> {
+        let (name, row) = line.split_once(':')?;
+        let columns = row.split_whitespace();
+        let counters: Vec<u64> = columns.map_while(|column| column.parse().ok()).collect();
+        Some(Self {
+            name: name.trim(),
+            counters: counters.try_into().ok()?,
         })
+    }
+
+    fn is_virtual(&self) -> bool {
+        VIRTUAL.iter().any(|prefix| self.name.starts_with(prefix))
+    }
+
+    fn stats(self) -> InterfaceStats<'a> {
+        let (received, sent) = self.counters.split_at(DIRECTION_COLUMNS);
+        InterfaceStats {
+            name: self.name,
+            rx_bytes: received[BYTES_COLUMN],
+            rx_errors: received[ERRORS_COLUMN],
+            tx_bytes: sent[BYTES_COLUMN],
+            tx_errors: sent[ERRORS_COLUMN],
+        }
+    }
+}
+
+pub(super) fn interfaces(table: &str) -> impl Iterator<Item = Interface<'_>> {
+    table.lines().filter_map(Interface::parse)
+}
+
+/// Returns a `network` of the summary. As a kubelet does, it repeats the figures of
+/// [`POD_INTERFACE`] at the top.
+pub(super) fn stats(table: &str, time: &str) -> Value {
+    let listed: Vec<_> = interfaces(table)
+        .filter(|interface| !interface.is_virtual())
+        .map(Interface::stats)
+        .collect();
+
+    let mut stats = match listed.iter().find(|it| it.name == POD_INTERFACE) {
+        Some(main) => json!(main),
+        None => json!({"name": ""}),
     };
-
-    let is_virtual = |name: &str| VIRTUAL.iter().any(|prefix| name.starts_with(prefix));
-    let own = interfaces(table).filter(|(name, _)| !is_virtual(name));
-    let entries: Vec<Value> = own.map(entry).collect();
-
-    let main = entries.iter().find(|entry| entry["name"] == POD_INTERFACE);
-    let mut stats = main.cloned().unwrap_or_else(|| json!({"name": ""}));
     stats["time"] = time.into();
-    stats["interfaces"] = entries.into();
+    stats["interfaces"] = json!(listed);
     stats
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_has_the_pods_interface_twice_and_no_virtual_interface() {
+        let table = "\
+Inter-|   Receive |  Transmit
+    lo: 9 9 9 9 0 0 0 0 9 9 9 9 0 0 0 0
+  eth0: 1 2 3 4 0 0 0 0 5 6 7 8 0 0 0 0";
+
+        let stats = stats(table, "now");
+
+        let eth0 =
+            json!({"name": "eth0", "rxBytes": 1, "rxErrors": 3, "txBytes": 5, "txErrors": 7});
+        let mut expected = eth0.clone();
+        expected["time"] = "now".into();
+        expected["interfaces"] = json!([eth0]);
+        assert_eq!(stats, expected);
+    }
 }
