@@ -1,7 +1,7 @@
-//! Chooses the pods that make room for a critical one, as a kubelet does.
+//! Chooses the pods that make room for a critical pod, as a kubelet does.
 //!
-//! This is for pods that bypass the scheduler, such as static ones. Unlike the scheduler, it goes
-//! by quality of service, and knows no disruption budgets.
+//! The agent preempts for pods that bypass the scheduler, such as static pods. Unlike the scheduler,
+//! it goes by quality of service, and knows no disruption budgets.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -14,9 +14,11 @@ use crate::spec::spec_of;
 /// The reason of preempted pods, in their status and Events.
 pub(crate) const PREEMPTING: &str = "Preempting";
 
-/// Amounts that have yet to be freed. None is 0.
+/// The amounts that have yet to be freed. A resource of which enough is free is left out.
 type Deficit = Vec<(Resource, u64)>;
 
+/// Chooses the pods among `others` whose room ends the `shortages` of `pod`.
+///
 /// # Errors
 /// What would be missing even without all the pods that `pod` may preempt.
 pub(crate) fn victims<'a>(
@@ -40,7 +42,7 @@ pub(crate) fn victims<'a>(
         let mut spared: Vec<_> = victims
             .extract_if(.., |grant| qos_class(spec_of(&grant.pod)) == class)
             .collect();
-        // Of equally useful pods, the first is taken.
+        // Of equally useful pods the first is taken, which is then the smallest.
         spared.sort_by_key(|grant| [Resource::Memory, Resource::Cpu].map(|it| grant.room.get(&it)));
 
         while let Some(index) = most_useful(&spared, &deficit(shortages, &victims)) {
@@ -54,6 +56,7 @@ fn may_preempt(pod: &Pod, other: &Pod) -> bool {
     !is_static(other) && (!is_critical(other) || priority(pod) > priority(other))
 }
 
+/// Returns what is still missing once the `victims` have left.
 fn deficit(shortages: &[Shortage], victims: &[&Grant]) -> Deficit {
     let left = shortages.iter().map(|shortage| {
         let freed = total(victims, &shortage.resource);
@@ -65,7 +68,8 @@ fn deficit(shortages: &[Shortage], victims: &[&Grant]) -> Deficit {
     left.filter(|(_, amount)| *amount > 0).collect()
 }
 
-/// The candidate that leaves the least of the deficit, by the sum of the squared shares.
+/// Returns the index of the candidate that leaves the least of the deficit, by the sum of the squared
+/// shares. Returns `None` if nothing is missing.
 fn most_useful(candidates: &[&Grant], deficit: &Deficit) -> Option<usize> {
     if deficit.is_empty() {
         return None;
@@ -93,7 +97,7 @@ mod tests {
 
     const CRITICAL: i32 = 2_000_000_000;
 
-    /// With `limits`, it is Guaranteed.
+    /// A pod whose resources are in `field`. With `limits`, the pod is Guaranteed.
     fn grant(field: &str, cpu_milli: u64, priority: i32) -> Grant {
         let resources = json!({field: {"cpu": format!("{cpu_milli}m"), "memory": "1"}});
         let spec =
@@ -101,7 +105,7 @@ mod tests {
         Grant::new(Arc::new(from_value(json!({"spec": spec})).unwrap()))
     }
 
-    /// The CPU of each victim.
+    /// Returns the CPU of each victim.
     fn freed(new: &Grant, others: &[&Grant]) -> Result<Vec<u64>, Deficit> {
         let victims = victims(&new.pod, others, &new.room.shortages(others, &node()))?;
         Ok(victims

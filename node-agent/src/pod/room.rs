@@ -10,7 +10,7 @@ use super::allocation::Allocation;
 use crate::spec::resources::{Allocatable, ephemeral_storage, pod_amounts};
 use crate::spec::{huge_pages, spec_of};
 
-/// The resources are in the order in which a kubelet reports them.
+/// A resource that pods request. The variants are in the order in which a kubelet reports them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Resource {
     Pods,
@@ -21,10 +21,11 @@ pub(crate) enum Resource {
     HugePages(String),
 }
 
-/// CPU is in thousandths of a core, and memory and storage are in bytes.
+/// An amount of each resource. CPU is in thousandths of a core, and memory and storage are in bytes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Room(BTreeMap<Resource, u64>);
 
+/// A resource of which the node has too little for a pod. It displays as a kubelet's message.
 #[derive(Debug)]
 pub(crate) struct Shortage {
     pub resource: Resource,
@@ -61,7 +62,7 @@ impl Resource {
         }
     }
 
-    /// The reason of a pod that is rejected for lack of it.
+    /// The `status.reason` of a pod that is rejected for lack of the resource.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
             Self::Pods => "OutOfpods",
@@ -115,15 +116,16 @@ impl Room {
         self.0.get(resource).copied().unwrap_or(0)
     }
 
+    /// Whether this room has more of any resource than `other`.
     pub(crate) fn exceeds(&self, other: &Self) -> bool {
         self.0
             .iter()
             .any(|(resource, amount)| *amount > other.get(resource))
     }
 
-    /// What the `node` lacks to grant this beside the `others`.
+    /// Returns what the `node` lacks to grant this room beside the `others`.
     pub(crate) fn shortages(&self, others: &[&Grant], node: &Self) -> Vec<Shortage> {
-        // A pod that requests none of a resource fits even if that is overcommitted.
+        // A pod that requests none of a resource fits even if the resource is overcommitted.
         let requests = self.0.iter().filter(|(_, requested)| **requested > 0);
         let balances = requests.map(|(resource, requested)| Shortage {
             resource: resource.clone(),
@@ -169,7 +171,8 @@ impl Grant {
         }
     }
 
-    /// The grant for a changed pod. It keeps its resources unless the new ones fit.
+    /// Returns the grant for a changed pod. If its new resources do not fit, the pod keeps the granted
+    /// resources, and its resize is deferred.
     pub(crate) fn updated(&self, pod: Arc<Pod>, others: &[&Grant], node: &Room) -> Self {
         let granted = Allocation::of(&self.pod);
         let wanted = Self::new(pod.clone());

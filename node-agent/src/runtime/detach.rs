@@ -8,7 +8,8 @@ use rustix::fs::{Mode, OFlags};
 
 use super::sys;
 
-/// Takes the socket to the agent from descriptor 0, and closes all that is no standard stream.
+/// Returns the socket to the agent, which is on descriptor 0, and gives the process its `name`. All
+/// other descriptors are closed, except for the standard streams.
 pub(super) fn take_agent(name: &CStr) -> io::Result<OwnedFd> {
     let agent = sys::take_stdin()?;
     // Descriptors that the agent inherited without close-on-exec must not reach containers.

@@ -1,7 +1,7 @@
 //! The OCI runtimes that a RuntimeClass can name on this node.
 //!
-//! A handler is only ever looked up among those that the node's administrator has installed, so no
-//! object of the API chooses a program.
+//! A handler is only ever looked up among the programs that the node's administrator has installed,
+//! so no object of the API chooses a program.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -13,11 +13,12 @@ use k8s_openapi::api::core::v1::{NodeRuntimeHandler, NodeRuntimeHandlerFeatures}
 
 use crate::io::machine;
 
+/// The handler that stands for Kontiki's own runtime.
 pub(super) const BUILT_IN: &str = "kontiki";
-/// Each program or link in it is the handler of its name.
+/// Each program or link in this directory is the handler of its name.
 pub(super) const DIRECTORY: &str = "/etc/kontiki/runtimes";
 
-/// Handlers and their programs in `PATH`. The names of NVIDIA's are those of k3s.
+/// Handlers and their programs in `PATH`. NVIDIA's handlers have the same names as in k3s.
 const USUAL: [(&str, &str); 6] = [
     ("crun", "crun"),
     ("nvidia", "nvidia-container-runtime"),
@@ -32,13 +33,13 @@ const USUAL: [(&str, &str); 6] = [
 /// Where NVIDIA's GPU operator installs its toolkit.
 const NVIDIA_TOOLKIT: &str = "/usr/local/nvidia/toolkit";
 
-/// The program of each handler other than [`BUILT_IN`].
+/// Finds the program of each handler other than [`BUILT_IN`]. Blocks.
 pub(super) fn installed() -> BTreeMap<String, PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     find(Path::new(DIRECTORY), &path)
 }
 
-fn find(configured: &Path, path: &OsStr) -> BTreeMap<String, PathBuf> {
+fn find(directory: &Path, path: &OsStr) -> BTreeMap<String, PathBuf> {
     let usual = USUAL.into_iter().filter_map(|(handler, name)| {
         let directories = std::env::split_paths(path).chain([NVIDIA_TOOLKIT.into()]);
         let program = directories
@@ -47,20 +48,17 @@ fn find(configured: &Path, path: &OsStr) -> BTreeMap<String, PathBuf> {
         Some((handler.to_owned(), program))
     });
 
-    let entries = std::fs::read_dir(configured)
-        .into_iter()
-        .flatten()
-        .flatten();
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let configured = entries.filter_map(|entry| {
         let handler = entry.file_name().into_string().ok()?;
         (handler != BUILT_IN && entry.path().is_file()).then(|| (handler, entry.path()))
     });
 
-    // Of two with the same name, the later one stays.
+    // A configured handler replaces the usual handler of its name.
     usual.chain(configured).collect()
 }
 
-/// Lists the handlers for the Node's status. The empty name is the default.
+/// Lists the handlers for the Node's status. The empty name is the default. Blocks.
 pub(crate) fn status() -> Vec<NodeRuntimeHandler> {
     let handler = |name: &str, user_namespaces| NodeRuntimeHandler {
         name: Some(name.to_owned()),

@@ -1,4 +1,4 @@
-//! Hands the room of preempted pods over to a critical one, which starts once they have left.
+//! Hands the room of preempted pods over to a critical pod, which starts once they have left.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ pub(super) struct Victim {
 }
 
 impl Victim {
-    /// `worker` leads to the worker of `pod`.
+    /// Tells the `worker` of `pod` to stop the pod.
     pub(super) fn preempt(pod: &Pod, worker: oneshot::Sender<Stopped>) -> Self {
         tracing::warn!(
             pod = pod.metadata.name,
             "preempting a pod for a critical one"
         );
         let (stopped, left) = oneshot::channel();
-        // If the worker has ended, so has the wait for it.
+        // If the worker has ended, `stopped` is dropped here, which ends the wait.
         let _ = worker.send(stopped);
 
         let grace_s = spec_of(pod).termination_grace_period_seconds;
@@ -31,7 +31,8 @@ impl Victim {
         Self { left, grace }
     }
 
-    /// A volume that cannot be unmounted must not hold up the critical pod for ever.
+    /// Waits until the pod has left. The wait has a limit, because a volume that cannot be unmounted
+    /// must not hold up the critical pod for ever.
     pub(super) async fn await_departure(self) {
         let timeout = self.grace.saturating_add(EVICTION_TIMEOUT);
         let _ = tokio::time::timeout(timeout, self.left).await;

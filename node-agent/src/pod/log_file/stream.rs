@@ -1,7 +1,7 @@
 //! Sends a log to a client, and follows it through inotify until its container has exited.
 //!
 //! Every access to the file runs on the blocking pool. The agent has only two async workers, and a
-//! log on a hung disk would hold one of them for each client.
+//! log on a hung disk would hold a worker for each client.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -30,14 +30,11 @@ pub(crate) struct Instance {
 
 impl Instance {
     fn is_running(&self, status: &PodStatus) -> bool {
-        let own = all_containers(status).find(|status| status.name == self.container);
-        own.is_some_and(|status| {
-            status.restart_count == self.attempt
-                && status
-                    .state
-                    .as_ref()
-                    .is_some_and(|state| state.running.is_some())
-        })
+        let Some(own) = all_containers(status).find(|own| own.name == self.container) else {
+            return false;
+        };
+        let is_running = own.state.as_ref().is_some_and(|it| it.running.is_some());
+        is_running && own.restart_count == self.attempt
     }
 }
 
@@ -171,7 +168,9 @@ impl Changes {
             dir,
             WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO,
         )?;
-        // The successor is `unsafe`, because a type may change its descriptor. An `OwnedFd` cannot.
+
+        // The replacement of this constructor is `unsafe`, because a type may change its descriptor.
+        // An `OwnedFd` cannot.
         #[expect(deprecated)]
         let events = AsyncFd::new(events)?;
         Ok(Self { events })

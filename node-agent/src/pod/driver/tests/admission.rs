@@ -28,14 +28,11 @@ impl Agent {
 
         let table = context.pod_table.clone();
         let mut pods = Pods::new(context, [].into(), mpsc::channel(1).1, fakes.clone());
-        for event in listed
-            .iter()
-            .cloned()
-            .map(Event::InitApply)
-            .chain([Event::InitDone])
-        {
-            pods.handle_watch_event(event).await;
+        for pod in listed {
+            pods.handle_watch_event(Event::InitApply(pod.clone())).await;
         }
+        pods.handle_watch_event(Event::InitDone).await;
+
         Self {
             fakes,
             pods,
@@ -44,6 +41,7 @@ impl Agent {
         }
     }
 
+    /// Starts an agent whose pod `filler` has all four cores.
     async fn full() -> Self {
         let agent = Self::start(&[with_cores("filler", 4)]).await;
         agent.fakes.wait_for("status Running").await;
@@ -99,8 +97,10 @@ fn annotated_as_static(name: &str) -> Pod {
 #[tokio::test]
 async fn a_pod_that_has_left_the_api_leaves_its_room_to_a_new_one() {
     let mut agent = Agent::full().await;
+
     agent.delete_by_force("filler").await;
     agent.apply(with_cores("successor", 4)).await;
+
     agent.fakes.wait_for("start successor").await;
 }
 
@@ -122,7 +122,9 @@ async fn a_static_pod_starts_once_its_victim_has_left() {
 #[tokio::test]
 async fn an_annotation_does_not_make_a_pod_static() {
     let mut agent = Agent::full().await;
+
     agent.apply(annotated_as_static("copy")).await;
+
     agent.fakes.wait_for("event OutOfcpu").await;
 }
 
@@ -139,7 +141,9 @@ async fn a_restarted_agent_counts_the_admitted_pods_before_new_ones() {
 async fn a_node_that_shuts_down_admits_nothing() {
     let mut agent = Agent::start(&[]).await;
     *agent.fakes.is_shutting_down.lock() = true;
+
     agent.apply(with_cores("late", 0)).await;
+
     agent.fakes.wait_for("event NodeShutdown").await;
 }
 
@@ -147,12 +151,14 @@ async fn a_node_that_shuts_down_admits_nothing() {
 async fn freed_room_goes_to_the_resize_of_the_highest_priority() {
     let mut agent = Agent::full().await;
     for priority in 0..8 {
+        // The pod is admitted with no cores, and then waits for three.
         for cores in [0, 3] {
             let mut pod = with_cores(&format!("p{priority}"), cores);
             pod.spec.as_mut().unwrap().priority = Some(priority);
             agent.apply(pod).await;
         }
     }
+
     agent.delete_by_force("filler").await;
 
     let (_, mut status) = agent.table.find("ns", "p7").unwrap();
