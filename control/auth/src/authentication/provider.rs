@@ -66,6 +66,36 @@ pub(super) enum Mapping {
     Expression(Program),
 }
 
+/// Why a token stands for no user.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("the issuer is another one")]
+    Issuer,
+    #[error("the token is expired or not valid yet")]
+    Lifetime,
+    #[error("the token is for another audience")]
+    Audience,
+    #[error("the claim {name} is not {required:?}")]
+    WrongClaim { name: String, required: String },
+    #[error("the token has no claim {0}")]
+    MissingClaim(String),
+    #[error("the claim {0} is no string or list of strings")]
+    ClaimType(String),
+    #[error("the username is empty")]
+    EmptyUsername,
+    #[error("the email address is not verified")]
+    UnverifiedEmail,
+    /// A [`Check`] is not true. The text is its message from the configuration.
+    #[error("{0}")]
+    Check(String),
+    #[error("an expression has failed: {0}")]
+    Expression(String),
+    #[error("an expression for the username or uid returns no string")]
+    NoString,
+    #[error("an expression for groups or extra returns no string or list of strings")]
+    NoStrings,
+}
+
 /// Reads only the providers of a configuration file.
 ///
 /// # Errors
@@ -80,15 +110,14 @@ impl Provider {
     /// # Errors
     /// Why the token is refused.
     pub fn user(&self, claims: &Value, now_s: u64) -> Result<User, String> {
+        self.authenticate(claims, now_s)
+            .map_err(|refusal| refusal.to_string())
+    }
+
+    fn authenticate(&self, claims: &Value, now_s: u64) -> Result<User, Refusal> {
         self.check_validity(claims, now_s)?;
         for rule in &self.claim_rules {
-            match rule {
-                Rule::Claim { name, value } if claims[name] == **value => {}
-                Rule::Claim { name, value } => {
-                    return Err(format!("the claim {name} is not {value:?}"));
-                }
-                Rule::Expression(check) => check.run(CLAIMS, claims)?,
-            }
+            rule.check(claims)?;
         }
 
         let mut user = self.map(claims)?;
@@ -99,13 +128,15 @@ impl Provider {
                 .try_for_each(|rule| rule.run(USER, &info))?;
         }
 
-        // Afterwards, so that a rule against groups with `system:` does not refuse everybody.
+        // The group is added last, so that a rule against groups with `system:` does not refuse
+        // everybody.
         user.groups.push(AUTHENTICATED.to_owned());
         Ok(user)
     }
 
-    fn check_validity(&self, claims: &Value, now_s: u64) -> Result<(), String> {
-        // Some providers quote them.
+    /// Checks the token's issuer, lifetime and audience.
+    fn check_validity(&self, claims: &Value, now_s: u64) -> Result<(), Refusal> {
+        // Some providers quote the times.
         let seconds = |claim: &str| match &claims[claim] {
             Value::String(text) => text.parse().ok().filter(|it: &f64| it.is_finite()),
             // Without `exp` a token has expired; without `nbf` it is valid at once.
@@ -119,25 +150,26 @@ impl Provider {
         let (now, skew) = (now_s as f64, limits::TOKEN_CLOCK_SKEW_S as f64);
 
         if claims["iss"] != *self.issuer.url {
-            return Err("the issuer is another one".to_owned());
+            return Err(Refusal::Issuer);
         }
         if seconds("exp").is_none_or(|end| end <= now)
             || seconds("nbf").is_none_or(|start| start > now + skew)
         {
-            return Err("the token is expired or not valid yet".to_owned());
+            return Err(Refusal::Lifetime);
         }
         if !texts(&claims["aud"])
             .any(|audience| self.issuer.audiences.iter().any(|ours| ours == audience))
         {
-            return Err("the token is for another audience".to_owned());
+            return Err(Refusal::Audience);
         }
         Ok(())
     }
 
-    fn map(&self, claims: &Value) -> Result<User, String> {
+    /// Applies the `claimMappings`.
+    fn map(&self, claims: &Value) -> Result<User, Refusal> {
         let name = self.username.text(claims)?;
         if name.is_empty() {
-            return Err("the username is empty".to_owned());
+            return Err(Refusal::EmptyUsername);
         }
         // As upstream, a token without `email_verified` passes.
         if matches!(&self.username, Mapping::Claim { name, .. } if name == "email")
@@ -145,7 +177,7 @@ impl Provider {
                 .get("email_verified")
                 .is_some_and(|verified| verified != true)
         {
-            return Err("the email address is not verified".to_owned());
+            return Err(Refusal::UnverifiedEmail);
         }
 
         let mut user = User::new(name, Vec::new());
@@ -170,25 +202,38 @@ impl Provider {
     }
 }
 
+impl Rule {
+    fn check(&self, claims: &Value) -> Result<(), Refusal> {
+        match self {
+            Self::Claim { name, value } if claims[name] == **value => Ok(()),
+            Self::Claim { name, value } => Err(Refusal::WrongClaim {
+                name: name.clone(),
+                required: value.clone(),
+            }),
+            Self::Expression(check) => check.run(CLAIMS, claims),
+        }
+    }
+}
+
 impl Mapping {
-    fn text(&self, claims: &Value) -> Result<String, String> {
+    fn text(&self, claims: &Value) -> Result<String, Refusal> {
         match self {
             Self::Claim { name, prefix } => {
                 let value = claims[name].as_str().filter(|value| !value.is_empty());
-                let value = value.ok_or_else(|| format!("the token has no claim {name}"))?;
+                let value = value.ok_or_else(|| Refusal::MissingClaim(name.clone()))?;
                 Ok(format!("{prefix}{value}"))
             }
             Self::Expression(program) => match run(program, CLAIMS, claims)? {
                 Value::String(text) => Ok(text),
-                _ => Err("an expression for the username or uid returns no string".to_owned()),
+                _ => Err(Refusal::NoString),
             },
         }
     }
 
-    fn list(&self, claims: &Value) -> Result<Vec<String>, String> {
+    fn list(&self, claims: &Value) -> Result<Vec<String>, Refusal> {
         match self {
             Self::Claim { name, .. } if !has_only_strings(&claims[name]) => {
-                Err(format!("the claim {name} is no string or list of strings"))
+                Err(Refusal::ClaimType(name.clone()))
             }
             Self::Claim { name, prefix } => Ok(texts(&claims[name])
                 .map(|value| format!("{prefix}{value}"))
@@ -199,28 +244,26 @@ impl Mapping {
 }
 
 impl Check {
-    fn run(&self, variable: &str, value: &Value) -> Result<(), String> {
+    fn run(&self, variable: &str, value: &Value) -> Result<(), Refusal> {
         match run(&self.program, variable, value)? {
             Value::Bool(true) => Ok(()),
-            _ => Err(self.message.clone()),
+            _ => Err(Refusal::Check(self.message.clone())),
         }
     }
 }
 
-fn run(program: &Program, variable: &str, value: &Value) -> Result<Value, String> {
+fn run(program: &Program, variable: &str, value: &Value) -> Result<Value, Refusal> {
     let result = program.run(&[(variable, value.into())], &mut Budget::default());
     result
         .and_then(|result| result.to_json())
-        .map_err(|error| format!("an expression has failed: {error}"))
+        .map_err(|error| Refusal::Expression(error.to_string()))
 }
 
-/// The result may be a string, a list of them, or null. Empty strings are left out.
-fn list_of(program: &Program, claims: &Value) -> Result<Vec<String>, String> {
+/// Runs an expression that returns a string, a list of strings, or null. Empty strings are left out.
+fn list_of(program: &Program, claims: &Value) -> Result<Vec<String>, Refusal> {
     let result = run(program, CLAIMS, claims)?;
     if !has_only_strings(&result) {
-        return Err(
-            "an expression for groups or extra returns no string or list of strings".to_owned(),
-        );
+        return Err(Refusal::NoStrings);
     }
 
     let values = texts(&result).filter(|value| !value.is_empty());
