@@ -12,52 +12,86 @@ use crate::authorization::{Attributes, ResourceRequest};
 
 const NODE_OF_TOKEN: &str = "authentication.kubernetes.io/node-name";
 
+/// The kinds of constraint.
+#[derive(Clone, Copy, Debug)]
+enum Mode<'a> {
+    UserInfo,
+    ServiceAccount,
+    /// The identity is the node on which the caller's pod runs.
+    AssociatedNode,
+    /// The identity is the node of this name.
+    ArbitraryNode(&'a str),
+}
+
+impl<'a> Mode<'a> {
+    /// The part of the verbs that names the mode.
+    fn name(self) -> &'static str {
+        match self {
+            Self::UserInfo => "user-info",
+            Self::ServiceAccount => "serviceaccount",
+            Self::AssociatedNode => "associated-node",
+            Self::ArbitraryNode(_) => "arbitrary-node",
+        }
+    }
+
+    /// The name of the Node on which the caller needs the right, if the identity is a node.
+    fn node(self) -> Option<&'a str> {
+        match self {
+            Self::UserInfo | Self::ServiceAccount => None,
+            Self::AssociatedNode => Some("*"),
+            Self::ArbitraryNode(name) => Some(name),
+        }
+    }
+}
+
 /// One mode in which an impersonation may be allowed.
 #[derive(Debug)]
 pub struct Constrained<'a> {
     impersonation: &'a Impersonation,
     request: &'a Attributes<'a>,
-    /// For a node, the name on which the caller needs the right.
-    node: Option<&'a str>,
+    mode: Mode<'a>,
     identity_verb: String,
     action_verb: String,
 }
 
 impl Impersonation {
-    /// The modes that apply, in the order in which they are tried.
+    /// Returns the modes that apply, in the order in which they are tried.
     pub fn constrained<'a>(
         &'a self,
         caller: &User,
         request: &'a Attributes<'a>,
     ) -> Vec<Constrained<'a>> {
-        let mode = |name: &str, node| Constrained {
+        let constrained = |mode: Mode<'a>| Constrained {
             impersonation: self,
             request,
-            node,
-            identity_verb: format!("impersonate:{name}"),
-            action_verb: format!("impersonate-on:{name}:{}", request.verb()),
+            mode,
+            identity_verb: format!("impersonate:{}", mode.name()),
+            action_verb: format!("impersonate-on:{}:{}", mode.name(), request.verb()),
         };
+        self.modes(caller).into_iter().map(constrained).collect()
+    }
 
+    fn modes(&self, caller: &User) -> Vec<Mode<'_>> {
         let node = self.user.name.strip_prefix(NODE_PREFIX);
         let node = node.filter(|name| dns1123_subdomain(name).is_none());
         let is_account = account_of(&self.user.name).is_some();
         let has_only_name = self.parts.len() == 1 && self.user.extra.is_empty();
 
         match node {
-            None if !is_account && is_ordinary(&self.user) => vec![mode("user-info", None)],
+            None if !is_account && is_ordinary(&self.user) => vec![Mode::UserInfo],
             _ if !has_only_name => Vec::new(),
-            Some(name) if runs_on(caller, name) => vec![
-                mode("associated-node", Some("*")),
-                mode("arbitrary-node", node),
-            ],
-            Some(_) => vec![mode("arbitrary-node", node)],
-            None => vec![mode("serviceaccount", None)],
+            Some(name) if runs_on(caller, name) => {
+                vec![Mode::AssociatedNode, Mode::ArbitraryNode(name)]
+            }
+            Some(name) => vec![Mode::ArbitraryNode(name)],
+            None => vec![Mode::ServiceAccount],
         }
     }
 }
 
 impl Constrained<'_> {
-    /// The requests for which the caller must be authorized.
+    /// Returns the requests for which the caller must be authorized: the action, and then each part
+    /// of the identity.
     pub fn requests(&self) -> Vec<Attributes<'_>> {
         let verb = self.action_verb.as_str();
         let mut requests = vec![match *self.request {
@@ -72,7 +106,7 @@ impl Constrained<'_> {
                 part.verb = &self.identity_verb;
                 part.group = "authentication.k8s.io";
                 part.version = "v1";
-                if let Some(name) = self.node {
+                if let Some(name) = self.mode.node() {
                     part.resource = "nodes";
                     part.name = name;
                 }
@@ -82,10 +116,10 @@ impl Constrained<'_> {
         requests
     }
 
-    /// Who the request then is. A node has its group without asking for it.
+    /// Returns the user as whom the request then runs. A node has its group without asking for it.
     pub fn user(&self) -> User {
         let mut user = self.impersonation.user.clone();
-        if self.node.is_some() {
+        if self.mode.node().is_some() {
             user.groups.insert(0, NODES.to_owned());
         }
         user
@@ -97,7 +131,7 @@ impl Constrained<'_> {
     }
 }
 
-/// Whether the caller has the token of a pod on that node.
+/// Whether the caller has the token of a pod on `node`.
 fn runs_on(caller: &User, node: &str) -> bool {
     account_of(&caller.name).is_some()
         && caller
@@ -106,8 +140,8 @@ fn runs_on(caller: &User, node: &str) -> bool {
             .is_some_and(|names| names == &[node])
 }
 
-/// No constrained right makes an administrator, or covers groups and extra values that no
-/// authenticator would give.
+/// Whether a constrained right can cover the user. None makes an administrator, or covers groups and
+/// extra values that no authenticator would give.
 fn is_ordinary(user: &User) -> bool {
     let is_group = |group: &String| !group.is_empty() && group != MASTERS;
     let is_extra = |(key, values): (&String, &Vec<String>)| {
@@ -116,7 +150,7 @@ fn is_ordinary(user: &User) -> bool {
     user.groups.iter().all(is_group) && user.extra.iter().all(is_extra)
 }
 
-/// A domain and a path, in lower case.
+/// Whether `key` is a domain and a path, in lower case.
 fn is_extra_key(key: &str) -> bool {
     let is_allowed =
         |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "/-._~%!$&'()*+,;=:".contains(c);
