@@ -11,12 +11,13 @@ use kontiki_rules::annotations::WIREGUARD_KEY;
 use kontiki_schema::typed::{core_v1, metadata};
 use serde_json::Value;
 
-/// `old` is null for a new Node.
+/// Returns why a node may not change its Node from `old` to `new`. `old` is null for a new Node.
 pub(super) fn refusal(old: &Value, new: &Value, view: &dyn View) -> Option<String> {
     copied_key(old, new, view).or_else(|| address_of_services(old, new, view))
 }
 
-/// Of two nodes with the same key, only one can be reached through WireGuard.
+/// Refuses the WireGuard key of another ready node. Of two nodes with the same key, only one can be
+/// reached.
 fn copied_key(old: &Value, new: &Value, view: &dyn View) -> Option<String> {
     if key(new).is_none() || key(new) == key(old) {
         return None;
@@ -40,7 +41,8 @@ fn copied_key(old: &Value, new: &Value, view: &dyn View) -> Option<String> {
     ))
 }
 
-/// An added ServiceCIDR gives out no addresses while a node is in it.
+/// Refuses a new address inside an added ServiceCIDR, which gives out no addresses while a node is in
+/// it.
 fn address_of_services(old: &Value, new: &Value, view: &dyn View) -> Option<String> {
     let added = &addresses(new) - &addresses(old);
     if added.is_empty() {

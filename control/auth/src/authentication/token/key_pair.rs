@@ -22,7 +22,9 @@ use super::KeyError;
 use crate::authentication::verified::Verified;
 
 struct Curve {
+    /// The `crv` of a JSON Web Key.
     name: &'static str,
+    /// The `alg` of a token.
     algorithm: &'static str,
     signing: &'static EcdsaSigningAlgorithm,
     verifying: &'static EcdsaVerificationAlgorithm,
@@ -54,6 +56,7 @@ enum Key {
     Rsa(RsaKeyPair),
 }
 
+/// A private key, and what is derived from it.
 pub(super) struct Pair {
     key: Key,
     /// The SubjectPublicKeyInfo.
@@ -64,13 +67,14 @@ pub(super) struct Pair {
 }
 
 impl Pair {
+    /// Reads all private keys of `pem`. Fails if it has none, or if any key is unusable.
     pub(super) fn all_in(pem: &str) -> Result<Vec<Self>, KeyError> {
         let keys = PrivateKeyDer::pem_slice_iter(pem.as_bytes());
         let pairs: Option<Vec<Self>> = keys.map(|der| Self::new(der.ok()?.secret_der())).collect();
         pairs.filter(|pairs| !pairs.is_empty()).ok_or(KeyError)
     }
 
-    /// `der` is PKCS #8, PKCS #1 or SEC 1.
+    /// Reads a key in PKCS #8, PKCS #1 or SEC 1.
     fn new(der: &[u8]) -> Option<Self> {
         let ecdsa = CURVES.iter().find_map(|curve| {
             let key = EcdsaKeyPair::from_private_key_der(curve.signing, der).ok()?;
@@ -102,6 +106,7 @@ impl Pair {
         self.public.as_ref().to_vec()
     }
 
+    /// Returns the public key as a JSON Web Key.
     pub(super) fn web_key(&self) -> Value {
         let text = |number: &[u8]| URL_SAFE_NO_PAD.encode(number);
         let algorithm = self.algorithm();
@@ -117,7 +122,7 @@ impl Pair {
                 })
             }
             Key::Rsa(key) => {
-                let [modulus, exponent] = rsa_numbers(key.public_key().as_ref());
+                let RsaNumbers { modulus, exponent } = RsaNumbers::of(key);
                 json!({
                     "use": "sig", "kty": "RSA", "kid": self.id, "alg": algorithm,
                     "n": text(&modulus), "e": text(&exponent),
@@ -140,6 +145,7 @@ impl Pair {
         })
     }
 
+    /// Returns the claims of a token that this key has signed. The claims are not checked.
     pub(super) fn verified_payload(&self, token: &str) -> Option<Value> {
         let key = match &self.key {
             Key::Ecdsa(key, curve) => {
@@ -157,17 +163,25 @@ impl Pair {
     }
 }
 
-/// The modulus and the exponent of an `RSAPublicKey`, without the zero that DER adds for the sign.
-fn rsa_numbers(der: &[u8]) -> [Vec<u8>; 2] {
-    let numbers = yasna::parse_der(der, |reader| {
-        reader.read_sequence(|numbers| {
-            let modulus = numbers.next().read_bigint_bytes()?.0;
-            Ok([modulus, numbers.next().read_bigint_bytes()?.0])
-        })
-    });
+/// The numbers of an `RSAPublicKey`, big-endian and without the zero that DER adds for the sign.
+struct RsaNumbers {
+    modulus: Vec<u8>,
+    exponent: Vec<u8>,
+}
 
-    let unsigned = |number: Vec<u8>| number.into_iter().skip_while(|byte| *byte == 0).collect();
-    numbers.expect("AWS-LC has encoded it").map(unsigned)
+impl RsaNumbers {
+    fn of(key: &RsaKeyPair) -> Self {
+        let unsigned = |number: Vec<u8>| number.into_iter().skip_while(|byte| *byte == 0).collect();
+
+        let parsed = yasna::parse_der(key.public_key().as_ref(), |reader| {
+            reader.read_sequence(|numbers| {
+                let modulus = unsigned(numbers.next().read_bigint_bytes()?.0);
+                let exponent = unsigned(numbers.next().read_bigint_bytes()?.0);
+                Ok(Self { modulus, exponent })
+            })
+        });
+        parsed.expect("invariant: AWS-LC encodes a public key as an RSAPublicKey")
+    }
 }
 
 #[cfg(test)]

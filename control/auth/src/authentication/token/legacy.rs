@@ -1,7 +1,7 @@
 //! The tokens that kube-controller-manager puts into Secrets. An imported cluster has them.
 //!
-//! They never expire, and name their Secret without its uid. So one is valid only while that Secret
-//! holds this very token, and a digest of it stands in for the uid.
+//! Such a token never expires, and names its Secret without the uid. So it is valid only while the
+//! Secret holds this very token, and the token's digest stands in for the uid.
 
 use kontiki_encodings::{bytes, jwt};
 use kontiki_kinds::catalog::json_fields::text;
@@ -17,14 +17,15 @@ const CLAIM_PREFIX: &str = "kubernetes.io/serviceaccount/";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 /// An annotation with the digest of the token that a rotation has replaced.
 const FORMER_TOKEN: &str = "kontiki/former-token";
-/// No uid starts like this.
+/// Tells a digest from a uid, which never starts like this.
 const DIGEST_PREFIX: &str = "sha256:";
 
 pub(super) fn is_legacy(payload: &Value) -> bool {
     payload["iss"] == ISSUER
 }
 
-/// `None` if a claim is missing or contradicts another.
+/// Translates the verified `payload` of a legacy token. Returns `None` if a claim is missing or
+/// contradicts another.
 pub(super) fn claims(payload: &Value, token: &str, issuer: &Issuer) -> Option<Claims> {
     let claim = |name: &str| {
         let value = payload[format!("{CLAIM_PREFIX}{name}")].as_str()?;
@@ -53,7 +54,8 @@ pub(super) fn claims(payload: &Value, token: &str, issuer: &Issuer) -> Option<Cl
     })
 }
 
-/// Whether `object` is the one that a token requires under this `uid`.
+/// Whether a token that is bound to `uid` is bound to `object`. For a legacy token, `uid` is a digest,
+/// and the object is a Secret that must hold the token.
 pub(crate) fn identifies(uid: &str, object: &Value) -> bool {
     let metadata = typed::metadata(object);
     if !uid.starts_with(DIGEST_PREFIX) {
@@ -63,11 +65,8 @@ pub(crate) fn identifies(uid: &str, object: &Value) -> bool {
     let token = bytes::decode(text(object, "/data/token"));
     let is_held = token.is_ok_and(|token| digest(&token) == uid)
         || metadata.annotations().get(FORMER_TOKEN) == Some(uid);
-    is_held
-        && metadata
-            .labels()
-            .get(INVALID_SINCE)
-            .is_none_or(str::is_empty)
+    let invalid_since = metadata.labels().get(INVALID_SINCE);
+    is_held && invalid_since.is_none_or(str::is_empty)
 }
 
 /// Keeps the old `token` of a Secret valid when a rotation replaces it. Like any other token, it is
