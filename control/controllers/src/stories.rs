@@ -178,7 +178,7 @@ fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<
         }
 
         let calm = expected.pop_front().unwrap();
-        let races = races::compare([&calm, &faulty])
+        let races = races::compare(&calm, &faulty)
             .map_err(|difference| format!("faults change {:?}:{difference}", step.say))?;
         if races.is_empty() {
             continue;

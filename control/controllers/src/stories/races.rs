@@ -1,7 +1,7 @@
 //! The races after which a step has several correct ends, in Kubernetes too.
 //!
 //! A recogniser looks at one object in the traces of two runs. If the race has taken place and has
-//! gone differently, it says what that leaves [`Open`]. Everything else is still compared.
+//! gone differently, it says what the race leaves [`Open`]. Everything else is still compared.
 
 mod cascades;
 mod jobs;
@@ -18,8 +18,7 @@ use self::open::Open;
 use super::state::State;
 use super::trace::{Id, Trace};
 
-/// The same step without faults and with them.
-type Runs<'a> = [&'a Trace; 2];
+/// Looks at an object as it was before the step. Returns `None` unless its race has gone differently.
 type Recogniser = fn(&Value, Runs<'_>) -> Option<Vec<Open>>;
 
 const RACES: [(&str, Recogniser); 12] = [
@@ -40,12 +39,14 @@ const RACES: [(&str, Recogniser); 12] = [
 /// Returns the names of the races that have gone differently.
 ///
 /// # Errors
-/// The difference between the two ends that those do not explain.
-pub(super) fn compare(runs: Runs<'_>) -> Result<Vec<&'static str>, String> {
+/// The difference between the two ends that the races do not explain.
+pub(super) fn compare(calm: &Trace, faulty: &Trace) -> Result<Vec<&'static str>, String> {
+    let runs = Runs { calm, faulty };
+
     let mut races = Vec::new();
     let mut open = Vec::new();
     for (name, recognise) in RACES {
-        for touched in runs[0].before.iter().filter_map(|it| recognise(it, runs)) {
+        for touched in calm.before.iter().filter_map(|it| recognise(it, runs)) {
             races.push(name);
             open.extend(touched);
         }
@@ -56,10 +57,37 @@ pub(super) fn compare(runs: Runs<'_>) -> Result<Vec<&'static str>, String> {
     expected.difference(&found).map_or(Ok(races), Err)
 }
 
-fn id_if(object: &Value, kinds: &[&str]) -> Option<Id> {
-    Some(Id::of(object)).filter(|id| kinds.contains(&id.kind.as_str()))
+/// The same step, without faults and with faults.
+#[derive(Clone, Copy)]
+struct Runs<'a> {
+    calm: &'a Trace,
+    faulty: &'a Trace,
 }
 
-fn differs<'a, T: PartialEq>([calm, faulty]: Runs<'a>, fact: impl Fn(&'a Trace) -> T) -> bool {
-    fact(calm) != fact(faulty)
+impl<'a> Runs<'a> {
+    fn iter(self) -> impl Iterator<Item = &'a Trace> {
+        [self.calm, self.faulty].into_iter()
+    }
+
+    /// Returns a fact about the calm run, and then the same fact about the faulty run.
+    fn map<T>(self, fact: impl Fn(&'a Trace) -> T) -> [T; 2] {
+        [fact(self.calm), fact(self.faulty)]
+    }
+
+    fn both(self, holds: impl Fn(&'a Trace) -> bool) -> bool {
+        holds(self.calm) && holds(self.faulty)
+    }
+
+    fn either(self, holds: impl Fn(&'a Trace) -> bool) -> bool {
+        holds(self.calm) || holds(self.faulty)
+    }
+
+    fn differ_in<T: PartialEq>(self, fact: impl Fn(&'a Trace) -> T) -> bool {
+        fact(self.calm) != fact(self.faulty)
+    }
+}
+
+/// Returns the object's `Id` if it has one of these kinds.
+fn id_if(object: &Value, kinds: &[&str]) -> Option<Id> {
+    Some(Id::of(object)).filter(|id| kinds.contains(&id.kind.as_str()))
 }

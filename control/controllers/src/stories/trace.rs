@@ -1,4 +1,4 @@
-//! What happened in one step of one run. [`races`](super::races) are recognised by it.
+//! What happened in one step of one run. The recognisers of [`races`](super::races) read it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,9 +7,10 @@ use kontiki_informers::cache::Change;
 use kontiki_schema::typed::metadata;
 use serde_json::Value;
 
-/// Leaders are numbered from 1.
+/// The number of a leader. The first leader has 1.
 pub(super) type Term = usize;
 
+/// The objects before and after a step, and the writes in between.
 #[derive(Clone, Default)]
 pub(super) struct Trace {
     pub before: Vec<Arc<Value>>,
@@ -23,12 +24,12 @@ pub(super) struct Trace {
 
 #[derive(Clone)]
 pub(super) struct Write {
-    /// `None` for the user and the nodes.
+    /// The leader that has written, or `None` for the user and the nodes.
     pub term: Option<Term>,
     pub change: Change<Value>,
 }
 
-/// Unlike a uid, it is the same in all runs.
+/// Identifies an object. Unlike a uid, an `Id` is the same in all runs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Id {
     pub kind: String,
@@ -105,12 +106,12 @@ impl Write {
         self.change.old.is_none()
     }
 
-    /// Whether the deletion of the object begins with it.
+    /// Whether this write begins the deletion of the object.
     pub(super) fn deletes(&self) -> bool {
         self.ends(|object| !is_terminating(object))
     }
 
-    /// Whether something was true of the object, and no longer is.
+    /// Whether `holds` was true of the object before this write, and is not after it.
     pub(super) fn ends(&self, holds: impl Fn(&Value) -> bool) -> bool {
         self.change.old.as_deref().is_some_and(&holds)
             && !self.change.new.as_deref().is_some_and(&holds)

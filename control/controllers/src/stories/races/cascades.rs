@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kontiki_schema::typed::metadata;
 use serde_json::Value;
 
-use super::{Open, Runs, differs};
+use super::{Open, Runs};
 use crate::stories::trace::{Id, Trace, is_terminating, owners};
 
 /// One cascade deletes two owners of an object, in either order. The object loses its reference to
@@ -24,11 +24,12 @@ pub(super) fn two_owners(object: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
         Some((owners(deleted), waits_for_dependents(deleted)))
     };
 
-    let is_race = runs.into_iter().all(loses_two) && deletion(runs[0])? != deletion(runs[1])?;
+    let is_race = runs.both(loses_two) && deletion(runs.calm)? != deletion(runs.faulty)?;
     is_race.then(|| cascade(id, runs))
 }
 
-/// A dependent that does not block its owner is deleted before it, in the foreground, or after it.
+/// A dependent that does not block its owner is deleted either before the owner, in the foreground,
+/// or after the owner.
 pub(super) fn non_blocking_dependent(object: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let id = Id::of(object);
     let is_late = |owner: &Id, run: &Trace| {
@@ -43,14 +44,14 @@ pub(super) fn non_blocking_dependent(object: &Value, runs: Runs<'_>) -> Option<V
     let mut unblocked = owners(object)
         .into_iter()
         .filter(|owner| !blocks(object, owner));
-    let is_race =
-        !is_terminating(object) && unblocked.any(|owner| differs(runs, |run| is_late(&owner, run)));
+    let is_race = !is_terminating(object)
+        && unblocked.any(|owner| runs.differ_in(|run| is_late(&owner, run)));
     is_race.then(|| cascade(id, runs))
 }
 
-/// The object, all that depends on it, and the owners that may be waiting for any of these.
+/// Leaves open the deletion of the object and of its dependents, and the owners that wait for them.
 fn cascade(raced: Id, runs: Runs<'_>) -> Vec<Open> {
-    // Of both runs, because the names of pods differ.
+    // The objects of both runs count, because the names of pods differ.
     let objects = || runs.iter().flat_map(|run| &run.before);
 
     let dependents = closure([raced].into(), |id| {
@@ -72,14 +73,15 @@ fn cascade(raced: Id, runs: Runs<'_>) -> Vec<Open> {
         .collect()
 }
 
+/// Adds to `found` all that can be reached from it through `neighbours`.
 fn closure(mut found: BTreeSet<Id>, neighbours: impl Fn(&Id) -> Vec<Id>) -> BTreeSet<Id> {
     let mut unvisited = found.clone();
     while let Some(id) = unvisited.pop_first() {
-        unvisited.extend(
-            neighbours(&id)
-                .into_iter()
-                .filter(|it| found.insert(it.clone())),
-        );
+        for neighbour in neighbours(&id) {
+            if found.insert(neighbour.clone()) {
+                unvisited.insert(neighbour);
+            }
+        }
     }
     found
 }

@@ -16,7 +16,7 @@ pub(super) fn unseen_termination(job: &Value, runs: Runs<'_>) -> Option<Vec<Open
     };
 
     let verdicts = runs.map(|run| verdict(&id, run));
-    let is_race = runs.into_iter().all(loses_pod)
+    let is_race = runs.both(loses_pod)
         && verdicts.contains(&Some(Verdict::SucceedsWhileTerminating))
         && verdicts.contains(&Some(Verdict::FailsAfterTermination));
     is_race.then(|| vec![Open::Verdict(id)])

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::stories::node;
-use crate::stories::trace::{Id, Trace, is_terminating, owners};
+use crate::stories::trace::{Id, Trace, is_terminating};
 
+/// A part of the end state that may differ between two correct runs.
 pub(super) enum Open {
     /// The ages and nodes of this workload's pods, but not their number.
     Survivors(Id),
-    /// The statuses of its pods.
+    /// The statuses of this workload's pods.
     Readiness(Id),
-    /// Which of its pods exist on these nodes.
+    /// Which of this workload's pods exist on these nodes.
     Pods(Id, BTreeSet<String>),
     /// Whether the pods of these names exist.
     NamedPods(BTreeSet<String>),
@@ -52,7 +53,7 @@ pub(super) fn remainder(run: &Trace, open: &[Open]) -> Vec<Arc<Value>> {
 }
 
 impl Open {
-    /// Whether it is open if the object exists at all.
+    /// Whether even the existence of the object is open.
     fn covers(&self, object: &Value, run: &Trace) -> bool {
         let id = Id::of(object);
         match self {
@@ -67,11 +68,8 @@ impl Open {
             }
             Self::Revision(revision) => *revision == id,
             Self::Deletion(raced) if *raced == id => {
-                is_terminating(object)
-                    || run
-                        .after
-                        .iter()
-                        .any(|it| owners(object).contains(&Id::of(it)))
+                let has_owner = run.after.iter().any(|it| Id::of(it).owns(object));
+                is_terminating(object) || has_owner
             }
             Self::Wait(owner) => *owner == id && is_terminating(object),
             Self::Survivors(_)
@@ -84,6 +82,7 @@ impl Open {
         }
     }
 
+    /// Gives the open fields of the object a value that is the same in all runs.
     fn erase_fields(&self, object: &mut Value) {
         let id = Id::of(object);
         match (self, id.kind.as_str()) {

@@ -2,14 +2,14 @@
 
 use serde_json::Value;
 
-use super::{Open, Runs, differs, id_if};
+use super::{Open, Runs, id_if};
 use crate::stories::node;
 use crate::stories::trace::{Id, Trace, Write};
 
 /// A leader binds a preemptor without knowing its nomination: another leader has deleted the
 /// victim, or the nomination was never stored. It takes the best node, which may be another.
 pub(super) fn unseen_nomination(victim: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
-    let [calm, faulty] = runs;
+    let Runs { calm, faulty } = runs;
     let victim_id = id_if(victim, &["Pod"])?;
     let eviction = faulty.writes_to(&victim_id).find(|it| it.deletes())?;
 
@@ -20,10 +20,11 @@ pub(super) fn unseen_nomination(victim: &Value, runs: Runs<'_>) -> Option<Vec<Op
 
     let is_unseen = eviction.term? != binding(faulty, &preemptor)?.term?
         || !faulty.writes.iter().any(|write| is_nomination(&write));
-    let is_race = is_unseen && differs(runs, bound_to);
+    let is_race = is_unseen && runs.differ_in(bound_to);
     is_race.then(|| vec![Open::Node(preemptor)])
 }
 
+/// Finds the write that ends the pod's wait for a node.
 fn binding<'a>(run: &'a Trace, pod: &Id) -> Option<&'a Write> {
     let is_waiting = |it: &Value| Id::of(it) == *pod && !node::is_on_node(it);
     run.writes.iter().find(|write| write.ends(is_waiting))

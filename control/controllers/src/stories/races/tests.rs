@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::compare;
 use crate::stories::trace::{Id, Term, Trace, Write};
 
-/// The first letter of a name gives the kind.
+/// Returns the kind that the first letter of a name stands for.
 fn kind(name: &str) -> &'static str {
     match &name[..1] {
         "d" => "Deployment",
@@ -96,20 +96,22 @@ impl Trace {
     }
 }
 
+/// Checks that the race `name` explains the two ends, and that they differ without its writes.
 #[track_caller]
 fn assert_race(calm: &Trace, faulty: &Trace, name: &'static str) {
-    assert_eq!(compare([calm, faulty]), Ok(vec![name]));
+    assert_eq!(compare(calm, faulty), Ok(vec![name]));
 
     let [calm, faulty] = [calm, faulty].map(|run| Trace {
         writes: Vec::new(),
         ..run.clone()
     });
-    assert!(compare([&calm, &faulty]).is_err(), "the ends are the same");
+    assert!(compare(&calm, &faulty).is_err(), "the ends are the same");
 }
 
+/// Checks that no race explains a difference, which contains `line`.
 #[track_caller]
 fn assert_differs(calm: &Trace, faulty: &Trace, line: &str) {
-    let difference = compare([calm, faulty]).unwrap_err();
+    let difference = compare(calm, faulty).unwrap_err();
     assert!(difference.contains(line), "{difference}");
 }
 
@@ -390,7 +392,8 @@ fn only_its_pods_or_a_refusal_may_keep_the_oldest_revision() {
         let others = [object("a", &[]), with_hash(pod("p1", "a", "n"), used)];
         Trace::starting_with(revisions.into_iter().chain(others)).remove("p1")
     };
-    let (used, unused) = (start(1), start(2));
+    let used = start(1);
+    let unused = start(2);
 
     assert_race(&used.remove("h1"), &used.remove("h2"), "freed revision");
     assert_differs(
@@ -422,7 +425,8 @@ fn either_claim_may_get_the_last_volume_but_none_may_miss_a_free_one() {
         run.set("v1", ["spec", "claimRef"], json!({"name": claim}))
             .set(claim, phase, "Bound")
     };
-    let (scarce, ample) = (start(&["v1"]), start(&["v1", "v2"]));
+    let scarce = start(&["v1"]);
+    let ample = start(&["v1", "v2"]);
 
     assert_race(&bind(&scarce, "w1"), &bind(&scarce, "w2"), "last volume");
     assert_differs(

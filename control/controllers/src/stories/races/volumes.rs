@@ -17,11 +17,12 @@ pub(super) fn last_volume(volume: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     };
 
     let [one, other] = runs.map(pending_claims);
-    if !runs.into_iter().all(runs_out) || one == other || one.len() != other.len() {
+    if !runs.both(runs_out) || one == other || one.len() != other.len() {
         return None;
     }
 
-    let set = runs[0]
+    let set = runs
+        .calm
         .after
         .iter()
         .find_map(|it| id_if(it, &["StatefulSet"]))?;

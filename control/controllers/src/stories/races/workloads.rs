@@ -6,12 +6,12 @@ use std::sync::Arc;
 use kontiki_schema::typed::{apps_v1, metadata};
 use serde_json::Value;
 
-use super::{Open, Runs, differs, id_if};
+use super::{Open, Runs, id_if};
 use crate::revisions::HASH_LABEL;
 use crate::stories::trace::{Id, Trace, Write, owners};
 use crate::stories::{api, node};
 
-/// Two leaders create one replica under different names, or one does after a lost answer. The
+/// A replica is created twice under different names, by two leaders or after a lost answer. The
 /// surplus costs an older pod.
 pub(super) fn surplus_replica(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let id = id_if(set, &["ReplicaSet", "ReplicationController"])?;
@@ -22,12 +22,12 @@ pub(super) fn surplus_replica(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> 
 
     let [needed, created] = runs.map(creators);
     let has_two_creators = created.iter().any(|term| *term != created[0]);
-    let has_lost_answer = runs[1].pod_writes(&id).any(|write| {
+    let has_lost_answer = runs.faulty.pod_writes(&id).any(|write| {
         let is_answer = |it: &Arc<Value>| **it == *write.object();
-        write.creates() && runs[1].unanswered.iter().any(is_answer)
+        write.creates() && runs.faulty.unanswered.iter().any(is_answer)
     });
     let has_surplus = (has_two_creators || has_lost_answer) && created.len() > needed.len();
-    (has_surplus && differs(runs, |run| run.victims(&id).len())).then(|| replaced_pods(set, runs))
+    (has_surplus && runs.differ_in(|run| run.victims(&id).len())).then(|| replaced_pods(set, runs))
 }
 
 /// A Deployment shrinks a ReplicaSet and grows it, in either order. The second change comes before
@@ -39,12 +39,12 @@ pub(super) fn reversed_scaling(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>>
         changes().any(|by| by < 0) && changes().any(|by| by > 0)
     };
 
-    let is_race = runs.into_iter().all(reverses) && differs(runs, |run| run.victims(&id).len());
+    let is_race = runs.both(reverses) && runs.differ_in(|run| run.victims(&id).len());
     is_race.then(|| replaced_pods(set, runs))
 }
 
 /// A ReplicaSet ranks its pods again after only some of its deletions, when another node is the
-/// fullest. If the others still arrive, the set replaces the pod that it has lost too many.
+/// fullest. If the other deletions still arrive, the set has lost a pod too many, and replaces it.
 pub(super) fn interrupted_scale_down(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let id = id_if(set, &["ReplicaSet"])?;
     // Nodes do not matter to a set without a Deployment.
@@ -54,7 +54,7 @@ pub(super) fn interrupted_scale_down(set: &Value, runs: Runs<'_>) -> Option<Vec<
     let describe = |pod: &Value| (api::birth(pod).to_owned(), node::name(pod).to_owned());
     let [mut planned, deleted] =
         runs.map(|run| -> Vec<_> { run.victims(&id).into_iter().map(describe).collect() });
-    let planned_nodes = nodes_of_victims(&id, runs[0]);
+    let planned_nodes = nodes_of_victims(&id, runs.calm);
     let is_unplanned = |victim| match planned.iter().position(|it| it == victim) {
         Some(at) => {
             planned.remove(at);
@@ -68,7 +68,7 @@ pub(super) fn interrupted_scale_down(set: &Value, runs: Runs<'_>) -> Option<Vec<
     let is_halfway = planned_nodes.len() > 1 && first_unplanned > 0;
     // The answer to a deletion was lost, and new pods have filled another node meanwhile.
     let is_repeated =
-        deleted.len() > planned_nodes.len() && runs.iter().all(|run| binds_new_pod(set, run));
+        deleted.len() > planned_nodes.len() && runs.both(|run| binds_new_pod(set, run));
 
     let is_race = (is_halfway || is_repeated) && planned_nodes.iter().any(|other| other != node);
     is_race.then(|| replaced_pods(set, runs))
@@ -79,7 +79,7 @@ pub(super) fn fullest_node(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let id = id_if(set, &["ReplicaSet"])?;
     let [one, other] = runs.map(|run| nodes_of_victims(&id, run));
     let is_race =
-        one.len() == other.len() && one != other && runs.iter().all(|run| binds_new_pod(set, run));
+        one.len() == other.len() && one != other && runs.both(|run| binds_new_pod(set, run));
     is_race.then(|| vec![Open::Survivors(id)])
 }
 
@@ -99,7 +99,7 @@ pub(super) fn refused_successor(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>
     let [one, other]: [BTreeSet<_>; 2] =
         runs.map(|run| run.victims(&id).into_iter().map(slot).collect());
     let has_begun = !one.is_empty() && !other.is_empty();
-    if !has_begun || !runs.iter().all(|run| run.has_refusal(&id)) {
+    if !has_begun || !runs.both(|run| run.has_refusal(&id)) {
         return None;
     }
 
@@ -108,9 +108,9 @@ pub(super) fn refused_successor(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>
         let numbers = run.after.iter().filter_map(|it| it["revision"].as_i64());
         numbers.collect()
     };
-    let old_revisions = Open::RevisionsBelow(revisions(runs[0]).pop_last().unwrap_or(0));
+    let old_revisions = Open::RevisionsBelow(revisions(runs.calm).pop_last().unwrap_or(0));
     if one == other {
-        return differs(runs, revisions).then(|| vec![old_revisions]);
+        return runs.differ_in(revisions).then(|| vec![old_revisions]);
     }
 
     let pods = if is_daemon_set {
@@ -121,17 +121,17 @@ pub(super) fn refused_successor(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>
     Some(vec![pods, Open::Counts(id), old_revisions])
 }
 
-/// A DaemonSet has too many revisions, and pods use the oldest. It deletes that one or a later one,
-/// whichever it first sees unused, or both if it has not seen its first deletion.
+/// A DaemonSet has too many revisions, and pods use the oldest. It deletes the oldest revision or a
+/// later revision, whichever it first sees unused, or both if it has not seen its first deletion.
 pub(super) fn freed_revision(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let id = id_if(set, &["DaemonSet"])?;
-    let before = || runs[0].before.iter().filter(|it| id.owns(it));
+    let before = || runs.calm.before.iter().filter(|it| id.owns(it));
     let is_deleted =
         |revision: &Value, run: &Trace| run.writes_to(&Id::of(revision)).any(|it| it.deletes());
 
     let revisions = before().filter(|it| it["kind"] == "ControllerRevision");
     let raced: Vec<_> = revisions
-        .filter(|it| differs(runs, |run| is_deleted(it, run)))
+        .filter(|it| runs.differ_in(|run| is_deleted(it, run)))
         .collect();
     let oldest = raced.iter().min_by_key(|it| it["revision"].as_i64())?;
 
@@ -139,11 +139,11 @@ pub(super) fn freed_revision(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let was_used = before().any(|it| it["kind"] == "Pod" && hash(it) == hash(oldest));
     let deletions = |run| raced.iter().filter(|it| is_deleted(it, run)).count();
 
-    let is_repeated = deletions(runs[0]) == 0
+    let is_repeated = deletions(runs.calm) == 0
         && raced.len() == 1
-        && before().any(|it| it["kind"] == "ControllerRevision" && is_deleted(it, runs[0]));
+        && before().any(|it| it["kind"] == "ControllerRevision" && is_deleted(it, runs.calm));
 
-    let is_race = was_used && (!differs(runs, deletions) || is_repeated);
+    let is_race = was_used && (!runs.differ_in(deletions) || is_repeated);
     is_race.then(|| raced.iter().map(|it| Open::Revision(Id::of(it))).collect())
 }
 
@@ -159,9 +159,9 @@ pub(super) fn unseen_progress(deployment: &Value, runs: Runs<'_>) -> Option<Vec<
         sets_of(&id, run).any(|set| run.pod_writes(&set).any(|it| it.creates() || it.deletes()))
     };
 
-    let is_race = differs(runs, |run| run.writes_to(&id).any(counts_progress))
-        && runs.into_iter().all(is_stalled)
-        && runs.into_iter().any(replaces_pod);
+    let is_race = runs.differ_in(|run| run.writes_to(&id).any(counts_progress))
+        && runs.both(is_stalled)
+        && runs.either(replaces_pod);
     is_race.then(|| vec![Open::Progress(id)])
 }
 
@@ -173,7 +173,7 @@ fn replaced_pods(set: &Value, runs: Runs<'_>) -> Vec<Open> {
     let has_own_fate = |pod: &Value| node::fate(pod) != node::fate(&set["spec"]["template"]);
 
     let mut open = vec![Open::Survivors(id.clone())];
-    if victims.iter().any(|pod| hangs(pod)) || runs.iter().any(|run| run.has_refusal(&id)) {
+    if victims.iter().any(|pod| hangs(pod)) || runs.either(|run| run.has_refusal(&id)) {
         // A victim stays, or gets no successor.
         let successors = runs.iter().flat_map(|run| run.pod_writes(&id));
         let nodes = successors.map(|write| node::name(write.object()).to_owned());
@@ -221,7 +221,7 @@ fn is_rolled_out(deployment: &Value) -> bool {
     conditions.any(|it| it.reason() == "NewReplicaSetAvailable")
 }
 
-/// More new or ready pods, or fewer old ones.
+/// Whether a write of a Deployment's status shows more new pods, more ready pods, or fewer old pods.
 fn counts_progress(write: &Write) -> bool {
     let updated = write.increase("/status/updatedReplicas");
     updated > 0
