@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::limits::VOLUME_MOVE_LEASE;
 use crate::plan::{Plan, Step};
 
-/// What the node does with the directory `name` of a deleted volume.
+/// Decides whether the node keeps or removes the directory `name` of a deleted volume.
 pub(super) fn disposal(
     cluster: &Cluster,
     volume: &PersistentVolume,
@@ -37,7 +37,7 @@ pub(super) fn disposal(
 }
 
 /// Gives a bound volume that an undo has brought back its reclaim policy again. The undo creates
-/// the volume before its claim, so only `Retain` has kept it until now.
+/// the volume before its claim, so only `Retain` has kept the volume until now.
 pub(super) fn finish_restoration(volume: &PersistentVolume) -> Option<Step> {
     volume.annotation(RESTORES)?;
     let change = json!({
@@ -47,8 +47,9 @@ pub(super) fn finish_restoration(volume: &PersistentVolume) -> Option<Step> {
     Some(object::patch(&VOLUME, volume, None, change).into())
 }
 
-/// Adds to `otherwise` that a move ends when its mover stops renewing it. Pods then start with the
-/// volume where it was.
+/// Ends a move once its mover stops renewing it. Pods then start with the volume where it was.
+///
+/// Returns `otherwise` if the move needs no write, with a wake-up at the move's expiry.
 pub(super) fn watch_move(volume: &PersistentVolume, now: Timestamp, mut otherwise: Plan) -> Plan {
     if volume.annotation(MOVE).is_none() {
         return otherwise;
@@ -65,11 +66,11 @@ pub(super) fn watch_move(volume: &PersistentVolume, now: Timestamp, mut otherwis
 
     match expiry {
         Some(expiry) if expiry <= now => annotate(json!({MOVE: null, MOVE_EXPIRES: null})),
-        // A later one comes from a clock that was ahead.
         Some(expiry) if expiry <= latest => {
             otherwise.wake(expiry);
             otherwise
         }
+        // The expiry is missing, or comes from a clock that was ahead.
         _ => annotate(json!({MOVE_EXPIRES: latest.to_string()})),
     }
 }

@@ -1,7 +1,7 @@
 //! Removes what a manager applied last time, but not this time, and what nobody else owns.
 //!
-//! All that it applied is removed first. Then what has an owner is put back, in the API version of
-//! each owner. What is still missing after that goes.
+//! All fields that the manager applied are removed first. Then the fields that have an owner are put
+//! back, in the API version of each owner. The fields that are still missing then go.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,8 +17,14 @@ use super::{failed, unowned};
 use crate::status::ApiError;
 use crate::types::TypeRef;
 
-/// `last` is the manager's previous entry, and `owners` include its new one. `None` if nothing has
-/// to go.
+/// The fields of the managers that use one API version.
+struct Owned<'a> {
+    type_: TypeRef<'a>,
+    sets: Vec<FieldSet<'a>>,
+}
+
+/// Returns the pruned object, or `None` if nothing has to go. `last` is the manager's previous entry,
+/// and `owners` include its new entry.
 pub(super) fn prune<'a>(
     scheme: Scheme<'a>,
     merged: &Value,
@@ -27,21 +33,11 @@ pub(super) fn prune<'a>(
 ) -> Result<Option<Value>, ApiError> {
     let Version { name, type_ } = scheme.version_of(last);
     let applied = with_parents(last.fields.clone(), type_);
-    let whole = convert(scheme, merged, scheme.own.name, name)?;
+    let whole = in_version(scheme, merged, name)?;
     let all = fields(type_, &whole)?;
 
-    let mut by_version = BTreeMap::new();
-    for owner in owners {
-        let version = scheme.version_of(owner);
-        let (_, sets) = by_version
-            .entry(version.name)
-            .or_insert((version.type_, Vec::new()));
-        sets.push(owner.fields.clone());
-    }
-
-    let mut owned = by_version
-        .remove(name)
-        .map_or_else(Vec::new, |(_, sets)| sets);
+    let mut by_version = owned_by_version(scheme, owners);
+    let mut owned = by_version.remove(name).map_or_else(Vec::new, |it| it.sets);
     if !by_version.is_empty() {
         // A conversion needs the object's type and name.
         owned.push(unowned().clone());
@@ -51,21 +47,22 @@ pub(super) fn prune<'a>(
 
     // Items that nobody owns stay unless this manager applied them.
     let mut gone = all.without(&fields(type_, &pruned)?).intersection(&applied);
-    for (other, (other_type, owned)) in by_version {
+    for (other_name, other) in by_version {
         if gone.is_empty() {
             break;
         }
 
-        let whole = convert(scheme, merged, scheme.own.name, other)?;
-        let rest = scheme.versions.convert(&pruned, other)?;
-        let rest = put_back(
-            other_type,
-            &whole,
-            fields(other_type, &whole)?,
-            &rest,
-            owned,
+        let other_whole = in_version(scheme, merged, other_name)?;
+        let other_pruned = scheme.versions.convert(&pruned, other_name)?;
+        let other_all = fields(other.type_, &other_whole)?;
+        let restored = put_back(
+            other.type_,
+            &other_whole,
+            other_all,
+            &other_pruned,
+            other.sets,
         )?;
-        pruned = scheme.versions.convert(&rest, name)?;
+        pruned = scheme.versions.convert(&restored, name)?;
         gone = gone.without(&fields(type_, &pruned)?);
     }
     if gone.is_empty() {
@@ -77,6 +74,20 @@ pub(super) fn prune<'a>(
         return Ok(Some(object));
     }
     scheme.versions.convert(&object, scheme.own.name).map(Some)
+}
+
+/// Groups the owners' fields by the version in which they are compared.
+fn owned_by_version<'a>(scheme: Scheme<'a>, owners: &[&Entry<'a>]) -> BTreeMap<&'a str, Owned<'a>> {
+    let mut by_version = BTreeMap::new();
+    for owner in owners {
+        let Version { name, type_ } = scheme.version_of(owner);
+        let owned = by_version.entry(name).or_insert(Owned {
+            type_,
+            sets: Vec::new(),
+        });
+        owned.sets.push(owner.fields.clone());
+    }
+    by_version
 }
 
 /// Of `whole`, whose fields are `all`, keeps what `pruned` has and what is `owned`.
@@ -97,14 +108,14 @@ fn fields<'a>(type_: TypeRef<'a>, object: &'a Value) -> Result<FieldSet<'a>, Api
     Ok(with_parents(set, type_))
 }
 
-fn convert<'a>(
+/// Converts an object from the writer's version, unless `api_version` is the writer's.
+fn in_version<'a>(
     scheme: Scheme<'_>,
     object: &'a Value,
-    from: &str,
-    to: &str,
+    api_version: &str,
 ) -> Result<Cow<'a, Value>, ApiError> {
-    if from == to {
+    if api_version == scheme.own.name {
         return Ok(Cow::Borrowed(object));
     }
-    scheme.versions.convert(object, to).map(Cow::Owned)
+    scheme.versions.convert(object, api_version).map(Cow::Owned)
 }

@@ -14,8 +14,8 @@ use crate::types::TypeRef;
 
 /// The API versions of a kind.
 pub trait Versions {
-    /// `None` if that version is unknown, or certain to name its fields as the writer's does. Its
-    /// entries are then compared by their paths.
+    /// Returns the kind's type in a version. Returns `None` if the version is unknown, or certain to
+    /// name its fields as the writer's version does. Its entries are then compared by their paths.
     fn type_in(&self, api_version: &str) -> Option<TypeRef<'_>>;
 
     /// Converts an object, which may be incomplete, and leaves out its `managedFields`.
@@ -38,13 +38,14 @@ impl Versions for SamePaths {
     }
 }
 
+/// An API version, and the kind's type in it.
 #[derive(Clone, Copy)]
 pub(super) struct Version<'a> {
     pub(super) name: &'a str,
     pub(super) type_: TypeRef<'a>,
 }
 
-/// The writer's version among the others.
+/// The writer's version, and the way to the kind's other versions.
 #[derive(Clone, Copy)]
 pub(super) struct Scheme<'a> {
     pub(super) own: Version<'a>,
@@ -104,7 +105,7 @@ impl<'a> Scheme<'a> {
 /// What a write does to the fields of one version.
 pub(super) struct Change<'a> {
     pub(super) version: Version<'a>,
-    /// Added or modified.
+    /// The fields that the write adds or modifies.
     pub(super) changed: FieldSet<'a>,
     pub(super) removed: FieldSet<'a>,
 }
@@ -126,7 +127,8 @@ pub(super) struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    /// `difference` is the visible one in the writer's `own` version.
+    /// Compares the `converted` objects. The caller has found the visible `difference` in the writer's
+    /// `own` version.
     pub(super) fn new(
         own: Version<'a>,
         difference: Comparison<'a>,
@@ -135,9 +137,9 @@ impl<'a> Changes<'a> {
     ) -> Result<Self, ApiError> {
         let mut others = Vec::new();
         for Converted { version, old, new } in converted {
-            let difference = compare(version.type_, Some(old), Some(new))
+            let compared = compare(version.type_, Some(old), Some(new))
                 .map_err(|why| failed("compare objects", &why))?;
-            others.push(Change::new(*version, visible(difference, writer)));
+            others.push(Change::new(*version, visible(compared, writer)));
         }
 
         Ok(Self {
@@ -146,6 +148,7 @@ impl<'a> Changes<'a> {
         })
     }
 
+    /// Returns the change that applies to an entry. A version without a conversion gets the writer's.
     pub(super) fn in_version(&self, api_version: &str) -> &Change<'a> {
         let mut others = self.others.iter();
         others

@@ -1,11 +1,12 @@
-//! What webhooks and policies cannot have: the names that upstream keeps for those in its server's
-//! own files, and the requests that never reach admission.
+//! What webhooks and policies cannot have: the names that upstream reserves for the configurations in
+//! its server's own files, and the requests that never reach admission.
 
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{self, admissionregistration_v1};
 use serde_json::Value;
 
 const STATIC_SUFFIX: &str = ".static.k8s.io";
+/// The groups and resources that are never sent to a webhook.
 const REVIEWS: [(&str, &str); 6] = [
     ("authentication.k8s.io", "selfsubjectreviews"),
     ("authentication.k8s.io", "tokenreviews"),
@@ -29,7 +30,7 @@ pub(super) fn name_errors(object: &Value) -> Vec<FieldError> {
     vec![FieldError::invalid("metadata.name", &name.into(), &detail)]
 }
 
-/// A warning for each review that a rule of a webhook names without wildcards.
+/// Returns a warning for each review that a rule of a webhook names without wildcards.
 pub(super) fn rule_warnings(configuration: &Value) -> Vec<String> {
     let webhooks =
         admissionregistration_v1::ValidatingWebhookConfiguration::of(configuration).webhooks();

@@ -23,7 +23,8 @@ impl Usage {
 }
 
 impl Storage {
-    /// The mean over the classes of the waiting claims, or 0 if no capacity is known.
+    /// Returns the share of storage that the pod's waiting claims would leave free on the node, as a
+    /// mean over their classes. It is 0 if no capacity is known.
     pub(crate) fn free_percent(&self, found: &PodVolumes<'_>, node: &Node) -> i64 {
         let mut existing: BTreeMap<&str, Usage> = BTreeMap::new();
         let mut provisioned: BTreeMap<&str, Usage> = BTreeMap::new();
@@ -44,12 +45,14 @@ impl Storage {
             }
         }
 
-        // As upstream, new volumes count only where the pod gets no existing one.
+        // As upstream, provisioned volumes count only where the pod gets no existing volume.
         let classes = if existing.is_empty() {
             provisioned
         } else {
             existing
         };
+
+        // The mean is rounded to the nearest percent.
         let count = classes.len().max(1) as i64;
         let sum: i64 = classes.values().map(Usage::free_percent).sum();
         (sum + count / 2) / count

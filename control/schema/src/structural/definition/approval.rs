@@ -9,7 +9,9 @@ const ANNOTATION: &str = "api-approved.kubernetes.io";
 /// What the annotation says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Approval {
+    /// The annotation is the URL of the approval.
     Given,
+    /// The annotation starts with `unapproved`.
     Bypassed,
     Missing,
     Invalid,
@@ -19,36 +21,47 @@ impl Approval {
     /// Returns the approval of a definition with a message that explains it, or `None` for a group
     /// that needs no approval.
     pub fn of(definition: Definition<'_>) -> Option<(Self, String)> {
-        let group = definition.spec().group();
-        let is_protected = ["k8s.io", "kubernetes.io"].iter().any(|domain| {
-            group
-                .strip_suffix(domain)
-                .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-        });
-        if !is_protected {
+        if !is_protected(definition.spec().group()) {
             return None;
         }
 
         let text = annotation(definition);
+        let approval = Self::parse(text);
+        Some((approval, approval.explain(text)))
+    }
+
+    fn parse(text: &str) -> Self {
         let has_host = text
             .split_once("://")
             .is_some_and(|(_, rest)| !rest.is_empty() && !rest.starts_with('/'));
-        let see = "see https://github.com/kubernetes/enhancements/pull/1111";
-        let must = format!("protected groups must have approval annotation {ANNOTATION:?}");
 
-        Some(if text.is_empty() {
-            (Self::Missing, format!("{must}, {see}"))
+        if text.is_empty() {
+            Self::Missing
         } else if text.starts_with("unapproved") {
-            (Self::Bypassed, format!("not approved: {text:?}"))
+            Self::Bypassed
         } else if has_host && is_uri(text) {
-            (Self::Given, format!("approved in {text}"))
+            Self::Given
         } else {
-            let form = r#"either a URL or a reason starting with "unapproved""#;
-            (Self::Invalid, format!("{must} with {form}, {see}"))
-        })
+            Self::Invalid
+        }
+    }
+
+    /// Returns upstream's message for an annotation with this `text`.
+    fn explain(self, text: &str) -> String {
+        let must = format!("protected groups must have approval annotation {ANNOTATION:?}");
+        let form = r#"either a URL or a reason starting with "unapproved""#;
+        let see = "see https://github.com/kubernetes/enhancements/pull/1111";
+
+        match self {
+            Self::Given => format!("approved in {text}"),
+            Self::Bypassed => format!("not approved: {text:?}"),
+            Self::Missing => format!("{must}, {see}"),
+            Self::Invalid => format!("{must} with {form}, {see}"),
+        }
     }
 }
 
+/// Refuses a missing or invalid approval, unless the `old` definition has the same fault.
 pub(super) fn check(
     definition: Definition<'_>,
     old: Option<Definition<'_>>,
@@ -57,10 +70,8 @@ pub(super) fn check(
     let Some((approval, why)) = Approval::of(definition) else {
         return;
     };
-    if old
-        .and_then(Approval::of)
-        .is_some_and(|(old, _)| old == approval)
-    {
+    let old_approval = old.and_then(Approval::of).map(|(approval, _)| approval);
+    if old_approval == Some(approval) {
         return;
     }
 
@@ -70,6 +81,14 @@ pub(super) fn check(
         Approval::Missing => errors.push(FieldError::required(field, &why)),
         Approval::Invalid => errors.push(invalid(field, annotation(definition), &why)),
     }
+}
+
+/// Whether `group` is a domain of the Kubernetes project, or lies below such a domain.
+fn is_protected(group: &str) -> bool {
+    ["k8s.io", "kubernetes.io"].iter().any(|domain| {
+        let rest = group.strip_suffix(domain);
+        rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    })
 }
 
 fn annotation(definition: Definition<'_>) -> &str {
