@@ -1,9 +1,9 @@
 //! Checks that an item which is new since the latest release is `pub` only where it must be.
 //!
-//! A release promises to keep its public items, so a needless one is a lasting cost. A new item may
+//! A release promises to keep its public items, so a needless item is a lasting cost. A new item may
 //! be `pub` if another crate names it, or if the signature of such an item does.
 //!
-//! This reads the sources as text, so that `cargo xtask lint` need not build anything for it. It
+//! The check reads the sources as text, so that `cargo xtask lint` need not build anything for it. It
 //! compares bare names, and so lets an item pass whose name a dependent crate uses for something
 //! else. It does not judge fields and variants.
 
@@ -14,19 +14,19 @@ mod tree;
 
 use std::collections::BTreeSet;
 
-use self::declarations::{Declaration, declarations, words};
+use self::declarations::{Declaration, Keyword, declarations, words};
 use self::tree::{Package, Source};
 use crate::process::{Failure, step};
 use crate::release::LATEST;
 
-/// A library that has this exports next to nothing, and writes `pub` for `pub(crate)`.
+/// A library with this attribute exports next to nothing, and writes `pub` for `pub(crate)`.
 const EXEMPTION: &str = "#![allow(unreachable_pub";
 
 /// An item, without its path: a move within its package does not make it new.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Identity<'a> {
     package: &'a str,
-    keyword: &'a str,
+    keyword: Keyword,
     name: &'a str,
 }
 
@@ -87,7 +87,7 @@ fn needless(packages: &[Package], sources: &[Source], released: &[Source]) -> Ve
     needless
 }
 
-/// Returns the items that are neither needed, nor reached from the signatures of needed ones.
+/// Returns the items that are neither needed, nor reached from the signatures of needed items.
 fn unreached<'a>(
     items: Vec<Declaration<'a>>,
     is_needed: impl Fn(&Declaration<'_>) -> bool,
@@ -119,7 +119,7 @@ fn identities<'a>(packages: &'a [Package], sources: &'a [Source]) -> BTreeSet<Id
             identities.extend(items.iter().map(|item| Identity::of(item, package)));
         }
     }
-    identities.retain(|identity| identity.keyword != "impl");
+    identities.retain(|identity| identity.keyword != Keyword::Impl);
     identities
 }
 

@@ -1,11 +1,11 @@
 //! Builds the program, and shows how far the build is.
 //!
-//! cargo's own bar counts crates, but most of the time goes to RocksDB and to the last few. It also
-//! shows nothing in a log.
+//! cargo's own bar counts crates, but most of the time goes to RocksDB and to the last few crates. The
+//! bar also shows nothing in a log.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, IsTerminal as _};
-use std::process::Stdio;
+use std::process::{ChildStdout, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -32,7 +32,7 @@ struct Count {
 
 /// Runs `cargo build` for targets of the package `kontiki`.
 pub fn build(arguments: &[&str]) -> Result<(), Failure> {
-    // This also downloads the crates, with cargo's own progress.
+    // `cargo tree` also downloads the crates, with cargo's own progress.
     let tree = [
         "--package=kontiki",
         "--edges=normal,build,dev",
@@ -48,14 +48,8 @@ pub fn build(arguments: &[&str]) -> Result<(), Failure> {
     let failure = |error| Failure::new(format!("cannot run cargo build: {error}"));
     let mut child = command.stdout(Stdio::piped()).spawn().map_err(failure)?;
 
-    let (sender, messages) = mpsc::channel();
-    let lines = BufReader::new(child.stdout.take().expect("the output is piped")).lines();
-    std::thread::spawn(move || {
-        lines
-            .map_while(Result::ok)
-            .try_for_each(|line| sender.send(line))
-    });
-    progress.follow(&messages);
+    let stdout = child.stdout.take().expect("invariant: the output is piped");
+    progress.follow(&lines_of(stdout));
 
     match child.wait().map_err(failure)? {
         status if status.success() => Ok(()),
@@ -63,8 +57,17 @@ pub fn build(arguments: &[&str]) -> Result<(), Failure> {
     }
 }
 
+/// Reads lines on a thread, so that the wait for the next line can time out.
+fn lines_of(stdout: ChildStdout) -> mpsc::Receiver<String> {
+    let (sender, receiver) = mpsc::channel();
+    let mut lines = BufReader::new(stdout).lines().map_while(Result::ok);
+    std::thread::spawn(move || lines.try_for_each(|line| sender.send(line)));
+    receiver
+}
+
 impl Progress {
-    /// `tree` has a line for each use of a package. Those of the workspace have their path.
+    /// Counts the packages in the output of `cargo tree`, which has a line for each use of a package.
+    /// The line of a package of the workspace has a path.
     fn of(tree: &str) -> Self {
         let packages: BTreeSet<&str> = tree
             .lines()
@@ -81,6 +84,7 @@ impl Progress {
         progress
     }
 
+    /// Shows the progress at regular intervals, until cargo's messages end.
     fn follow(&mut self, messages: &mpsc::Receiver<String>) {
         let is_terminal = std::io::stderr().is_terminal();
         let interval = if is_terminal {

@@ -16,6 +16,13 @@ struct Fixture {
     checksum: String,
 }
 
+/// What a run of the script has done.
+#[derive(Debug)]
+struct Outcome {
+    is_installed: bool,
+    complaints: String,
+}
+
 impl Fixture {
     fn new(test: &str) -> Self {
         let parent = std::env::current_exe()
@@ -40,8 +47,8 @@ impl Fixture {
         }
     }
 
-    /// Whether the program is installed afterwards, and the script's complaints.
-    fn install(&self, source: impl AsRef<Path>) -> (bool, String) {
+    /// Runs the script with an empty prefix.
+    fn install(&self, source: impl AsRef<Path>) -> Outcome {
         let prefix = self.scratch.0.join("prefix");
         let _ = fs::remove_dir_all(&prefix);
 
@@ -54,10 +61,17 @@ impl Fixture {
 
         let is_installed = prefix.join("bin/kontiki").exists();
         assert_eq!(output.status.success(), is_installed, "{output:?}");
-        (is_installed, String::from_utf8(output.stderr).unwrap())
+        Outcome {
+            is_installed,
+            complaints: String::from_utf8(output.stderr).unwrap(),
+        }
     }
 
-    /// The URL of the tarball on a server that answers `status` and `body` for its checksum.
+    fn checksum_file(&self) -> PathBuf {
+        self.tarball.with_added_extension("sha256")
+    }
+
+    /// Returns the tarball's URL on a server that answers `status` and `body` for its checksum.
     fn serve(&self, status: u16, body: &str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/kontiki.tar.gz", listener.local_addr().unwrap());
@@ -89,39 +103,47 @@ impl Fixture {
 fn a_checksum_is_read_as_people_save_it() {
     let fixture = Fixture::new("forms");
     let sum = &fixture.checksum;
-    let file = fixture.tarball.with_added_extension("sha256");
 
     for text in [
         sum.clone(),
         format!("\u{feff}{}  kontiki.tar.gz\r\n", sum.to_uppercase()),
         format!("SHA256 (kontiki.tar.gz) = {sum}\n"),
     ] {
-        fs::write(&file, &text).unwrap();
-        assert_eq!(
-            fixture.install(&fixture.tarball),
-            (true, String::new()),
-            "{text}"
-        );
+        fs::write(fixture.checksum_file(), &text).unwrap();
+
+        let outcome = fixture.install(&fixture.tarball);
+
+        assert!(outcome.is_installed, "{text}: {outcome:?}");
+        assert_eq!(outcome.complaints, "", "{text}");
     }
+}
+
+#[test]
+fn a_wrong_or_empty_checksum_stops_the_installation() {
+    let fixture = Fixture::new("wrong");
 
     for (text, expected) in [
         ("0".repeat(64), "checksum mismatch"),
         (String::new(), "holds no SHA-256"),
     ] {
-        fs::write(&file, text).unwrap();
-        let (is_installed, complaints) = fixture.install(&fixture.tarball);
-        assert!(
-            !is_installed && complaints.contains(expected),
-            "{complaints}"
-        );
-    }
+        fs::write(fixture.checksum_file(), text).unwrap();
 
-    fs::remove_file(file).unwrap();
-    let (is_installed, complaints) = fixture.install(&fixture.tarball);
-    assert!(
-        is_installed && complaints.contains("not verified"),
-        "{complaints}"
-    );
+        let outcome = fixture.install(&fixture.tarball);
+
+        assert!(!outcome.is_installed, "{outcome:?}");
+        assert!(outcome.complaints.contains(expected), "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_tarball_without_a_checksum_is_installed_with_a_warning() {
+    let fixture = Fixture::new("missing");
+    fs::remove_file(fixture.checksum_file()).unwrap();
+
+    let outcome = fixture.install(&fixture.tarball);
+
+    assert!(outcome.is_installed, "{outcome:?}");
+    assert!(outcome.complaints.contains("not verified"), "{outcome:?}");
 }
 
 #[test]
@@ -137,10 +159,12 @@ fn a_download_is_never_left_unverified_in_silence() {
         (404, "", true, "not verified"),
         (503, "", false, "cannot download the checksum"),
     ] {
-        let (is_installed, complaints) = fixture.install(fixture.serve(status, body));
+        let outcome = fixture.install(fixture.serve(status, body));
+
+        assert_eq!(outcome.is_installed, installs, "{status}: {outcome:?}");
         assert!(
-            is_installed == installs && complaints.contains(expected),
-            "{status}: {complaints}"
+            outcome.complaints.contains(expected),
+            "{status}: {outcome:?}"
         );
     }
 }

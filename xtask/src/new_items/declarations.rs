@@ -6,14 +6,51 @@ use std::fmt;
 
 use super::tree::Source;
 
-const KEYWORDS: [&str; 8] = [
-    "fn", "struct", "enum", "trait", "type", "mod", "static", "const",
-];
+/// The keyword that declares an item.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Keyword {
+    Fn,
+    Struct,
+    Enum,
+    Trait,
+    Type,
+    Mod,
+    Static,
+    Const,
+    Impl,
+}
 
-/// A `pub` item. The implementation of a trait counts as one, under the name of its type, because
-/// its associated types are as public as that type.
+impl Keyword {
+    const AFTER_PUB: [Self; 8] = [
+        Self::Fn,
+        Self::Struct,
+        Self::Enum,
+        Self::Trait,
+        Self::Type,
+        Self::Mod,
+        Self::Static,
+        Self::Const,
+    ];
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Fn => "fn",
+            Self::Struct => "struct",
+            Self::Enum => "enum",
+            Self::Trait => "trait",
+            Self::Type => "type",
+            Self::Mod => "mod",
+            Self::Static => "static",
+            Self::Const => "const",
+            Self::Impl => "impl",
+        }
+    }
+}
+
+/// A `pub` item. The implementation of a trait counts as an item, under the name of its type, because
+/// its associated types are as public as the type itself.
 pub struct Declaration<'a> {
-    pub keyword: &'a str,
+    pub keyword: Keyword,
     pub name: &'a str,
     /// The words in the part of the item that other crates see.
     pub signature: Vec<&'a str>,
@@ -23,11 +60,16 @@ pub struct Declaration<'a> {
 
 impl Declaration<'_> {
     pub fn is_trait_impl(&self) -> bool {
-        self.keyword == "impl"
+        self.keyword == Keyword::Impl
     }
 
     pub fn is_about_a_type(&self) -> bool {
-        matches!(self.keyword, "struct" | "enum" | "trait" | "type" | "impl")
+        match self.keyword {
+            Keyword::Struct | Keyword::Enum | Keyword::Trait | Keyword::Type | Keyword::Impl => {
+                true
+            }
+            Keyword::Fn | Keyword::Mod | Keyword::Static | Keyword::Const => false,
+        }
     }
 
     pub fn is_generated(&self) -> bool {
@@ -38,7 +80,8 @@ impl Declaration<'_> {
 impl fmt::Display for Declaration<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = &self.source.path;
-        write!(f, "{path}:{}: {} {}", self.line, self.keyword, self.name)
+        let keyword = self.keyword.as_str();
+        write!(f, "{path}:{}: {keyword} {}", self.line, self.name)
     }
 }
 
@@ -46,7 +89,7 @@ pub fn declarations(source: &Source) -> Vec<Declaration<'_>> {
     let lines: Vec<&str> = source.text.lines().collect();
 
     let declaration = |index: usize| {
-        let (keyword, name) = declared(lines[index].trim_start())?;
+        let Head { keyword, name } = Head::parse(lines[index].trim_start())?;
         let visible = visible_lines(keyword, &lines[index..]);
         Some(Declaration {
             keyword,
@@ -67,28 +110,40 @@ pub fn words(code: &str) -> impl Iterator<Item = &str> {
         .filter(|word| !word.is_empty())
 }
 
-/// Returns the keyword and the name of what the line declares.
-fn declared(line: &str) -> Option<(&str, &str)> {
-    if line.starts_with("impl ") || line.starts_with("impl<") {
-        let (_, implementor) = line.split_once(" for ")?;
-        return Some(("impl", words(implementor).next()?));
-    }
-
-    // A macro's variable is no name, and the last keyword decides, as in `const fn`.
-    let head = line
-        .strip_prefix("pub ")?
-        .split(['(', '<', ':', '=', ';'])
-        .next()?;
-    let mut head = head
-        .split(' ')
-        .filter(|word| !matches!(*word, "" | "{" | "{}"));
-    let name = head.next_back().filter(|name| !name.starts_with('$'))?;
-    let keyword = head.next_back().filter(|word| KEYWORDS.contains(word))?;
-    Some((keyword, name))
+/// What the first line of an item declares.
+struct Head<'a> {
+    keyword: Keyword,
+    name: &'a str,
 }
 
-/// Returns those of `lines` that other crates see of the item which begins with the first.
-fn visible_lines<'a>(keyword: &str, lines: &[&'a str]) -> Vec<&'a str> {
+impl<'a> Head<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
+        if line.starts_with("impl ") || line.starts_with("impl<") {
+            let (_, implementor) = line.split_once(" for ")?;
+            return Some(Self {
+                keyword: Keyword::Impl,
+                name: words(implementor).next()?,
+            });
+        }
+
+        let rest = line.strip_prefix("pub ")?;
+        let up_to_name = rest.split(['(', '<', ':', '=', ';']).next()?;
+        let mut backwards = up_to_name
+            .rsplit(' ')
+            .filter(|word| !matches!(*word, "" | "{" | "{}"));
+
+        // A macro's variable is no name, and the last keyword decides, as in `const fn`.
+        let name = backwards.next().filter(|name| !name.starts_with('$'))?;
+        let word = backwards.next()?;
+        let keyword = Keyword::AFTER_PUB
+            .into_iter()
+            .find(|it| it.as_str() == word)?;
+        Some(Self { keyword, name })
+    }
+}
+
+/// Returns the lines of an item that other crates see. The item begins with the first of `lines`.
+fn visible_lines<'a>(keyword: Keyword, lines: &[&'a str]) -> Vec<&'a str> {
     let head_end = lines
         .iter()
         .position(|line| line.ends_with(['{', '}', ';']));
@@ -103,9 +158,9 @@ fn visible_lines<'a>(keyword: &str, lines: &[&'a str]) -> Vec<&'a str> {
         .iter()
         .take_while(|line| line.is_empty() || indentation(line) > depth);
     match keyword {
-        "enum" | "trait" => visible.extend(body),
-        "impl" => visible.extend(body.filter(|line| line.trim_start().starts_with("type "))),
-        "struct" => {
+        Keyword::Enum | Keyword::Trait => visible.extend(body),
+        Keyword::Impl => visible.extend(body.filter(|line| line.trim_start().starts_with("type "))),
+        Keyword::Struct => {
             // The type of a field may take several lines.
             let mut is_public = false;
             for line in body {
@@ -115,7 +170,7 @@ fn visible_lines<'a>(keyword: &str, lines: &[&'a str]) -> Vec<&'a str> {
                 visible.extend(is_public.then_some(line));
             }
         }
-        _ => {}
+        Keyword::Fn | Keyword::Type | Keyword::Mod | Keyword::Static | Keyword::Const => {}
     }
     visible
 }

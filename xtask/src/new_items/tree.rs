@@ -13,7 +13,7 @@ pub struct Source {
 
 pub struct Package {
     pub name: String,
-    /// The path of its directory, which ends with a slash unless it is the root.
+    /// The path of the package's directory. It ends with a slash, or is empty for the root.
     pub dir: String,
     pub manifest: String,
     pub has_library: bool,
@@ -64,6 +64,7 @@ pub fn public_lines(commit: &str) -> Result<Vec<Source>, Failure> {
     Ok(found.lines().filter_map(source).collect())
 }
 
+/// Finds the innermost package whose directory contains the file.
 pub fn package_of<'a>(source: &Source, packages: &'a [Package]) -> Option<&'a Package> {
     let around = packages
         .iter()
@@ -101,7 +102,7 @@ impl Package {
     }
 }
 
-/// Reads the files of the working tree that match, also those that git does not track yet.
+/// Reads the matching files of the working tree, including files that git does not track yet.
 fn files(pattern: &str) -> Result<Vec<Source>, Failure> {
     let paths = git(&[
         "ls-files",

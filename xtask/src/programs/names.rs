@@ -2,13 +2,14 @@
 //!
 //! Only the built program knows the full names of its tests. This module collects their parts, the
 //! names of modules and of test functions, and ignores how they nest. So it may select a program in
-//! vain. That it misses none is checked against the real names whenever all programs are built.
+//! vain. Whenever all programs are built, their real names show whether it would have missed a test.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use crate::process::{Failure, entries, read};
 
+/// The names of the modules and of the test functions in one program.
 #[derive(Default)]
 pub struct Names {
     modules: BTreeSet<String>,

@@ -11,12 +11,35 @@ pub(super) enum Distribution {
     Other,
 }
 
-/// What the demonstration needs: Debian's packages, Fedora's and Arch's.
-const PACKAGES: [[&str; 3]; 4] = [
-    ["g++", "gcc-c++", "gcc"],
-    ["make", "make", "make"],
-    ["libclang-dev", "clang-devel", "clang"],
-    [super::KUBECTL.package, "kubernetes-client", "kubectl"],
+/// The names of one package in each distribution.
+struct Package {
+    debian: &'static str,
+    fedora: &'static str,
+    arch: &'static str,
+}
+
+/// The packages that the demonstration needs.
+const PACKAGES: &[Package] = &[
+    Package {
+        debian: "g++",
+        fedora: "gcc-c++",
+        arch: "gcc",
+    },
+    Package {
+        debian: "make",
+        fedora: "make",
+        arch: "make",
+    },
+    Package {
+        debian: "libclang-dev",
+        fedora: "clang-devel",
+        arch: "clang",
+    },
+    Package {
+        debian: super::KUBECTL.package,
+        fedora: "kubernetes-client",
+        arch: "kubectl",
+    },
 ];
 
 impl Distribution {
@@ -32,7 +55,8 @@ impl Distribution {
         found.map_or(Self::Other, |(_, distribution)| distribution)
     }
 
-    /// `sysctl` is the setting that would allow user namespaces.
+    /// Lists what is `missing`, and the commands that get it. `sysctl` is the setting that would allow
+    /// user namespaces, if they are not allowed.
     pub(super) fn advice(self, missing: &[&Need], sysctl: Option<&str>) -> String {
         let mut text = "these are missing:".to_owned();
         let mut packages = Vec::new();
@@ -47,29 +71,29 @@ impl Distribution {
             text += "\n  - user namespaces, in which pods run without root";
         }
 
-        let install = self.installer().filter(|_| !packages.is_empty());
-        let commands = [
-            install.map(|installer| format!("{installer} {}", packages.join(" "))),
-            sysctl.map(|setting| format!("sysctl {setting}")),
-        ];
-        if commands.iter().any(Option::is_some) {
+        let mut commands = Vec::new();
+        if let Some(installer) = self.installer()
+            && !packages.is_empty()
+        {
+            commands.push(format!("{installer} {}", packages.join(" ")));
+        }
+        commands.extend(sysctl.map(|setting| format!("sysctl {setting}")));
+
+        if !commands.is_empty() {
             text += "\nTo get them:";
         }
-        text.extend(
-            commands
-                .iter()
-                .flatten()
-                .map(|command| format!("\n  sudo {command}")),
-        );
+        for command in commands {
+            text += &format!("\n  sudo {command}");
+        }
         text
     }
 
     fn package(self, need: &Need) -> Option<&'static str> {
-        let row = PACKAGES.iter().find(|[debian, ..]| *debian == need.package);
+        let known = PACKAGES.iter().find(|it| it.debian == need.package);
         match self {
             Self::Debian => Some(need.package),
-            Self::Fedora => row.map(|[_, fedora, _]| *fedora),
-            Self::Arch => row.map(|[.., arch]| *arch),
+            Self::Fedora => known.map(|package| package.fedora),
+            Self::Arch => known.map(|package| package.arch),
             Self::Other => None,
         }
     }

@@ -6,7 +6,32 @@ use std::process::{Command, Stdio};
 
 use crate::process::{entries, on_path};
 
-/// Debian's Python has a `venv` module that fails unless another package is installed.
+/// A `sysctl` by which a distribution keeps users from creating user namespaces.
+struct Switch {
+    name: &'static str,
+    banning: &'static str,
+    allowing: &'static str,
+}
+
+const USER_NAMESPACE_SWITCHES: &[Switch] = &[
+    Switch {
+        name: "kernel.apparmor_restrict_unprivileged_userns",
+        banning: "1",
+        allowing: "0",
+    },
+    Switch {
+        name: "kernel.unprivileged_userns_clone",
+        banning: "0",
+        allowing: "1",
+    },
+    Switch {
+        name: "user.max_user_namespaces",
+        banning: "0",
+        allowing: "15000",
+    },
+];
+
+/// Whether Python can create a virtual environment. On Debian, `venv` needs another package.
 pub(super) fn has_venv() -> bool {
     let imports = Command::new("python3")
         .args(["-c", "import ensurepip, venv"])
@@ -15,7 +40,7 @@ pub(super) fn has_venv() -> bool {
     imports.is_ok_and(|status| status.success())
 }
 
-/// Without them, debootstrap would download packages that it cannot verify.
+/// Whether Debian's keys are installed, without which debootstrap cannot verify what it downloads.
 pub(super) fn has_debians_keys() -> bool {
     ["gpg", "pgp"].iter().any(|kind| {
         Path::new(&format!(
@@ -32,7 +57,7 @@ pub(super) fn can_bootstrap() -> bool {
 }
 
 pub(super) fn has_cpp_compiler() -> bool {
-    // The `cc` crate takes these two.
+    // The `cc` crate takes `CXX`, or else `c++`.
     std::env::var_os("CXX").is_some() || on_path("c++").is_some()
 }
 
@@ -69,7 +94,7 @@ fn has_libclang_below(usr: &Path) -> bool {
     files.any(|file| is_libclang(name(&file)))
 }
 
-/// Where distributions put them. The tests' harness knows these places too.
+/// Looks where distributions put the CNI plugins. The tests' harness knows these places too.
 pub(super) fn has_cni_plugins() -> bool {
     let folders = ["/usr/lib/cni", "/usr/libexec/cni", "/opt/cni/bin"];
     folders
@@ -81,7 +106,7 @@ pub(super) fn has_static_busybox() -> bool {
     fs::read("/bin/busybox").is_ok_and(|program| is_static(&program))
 }
 
-/// The `sysctl` setting that this user lacks to create user namespaces.
+/// Returns the `sysctl` setting that this user lacks to create user namespaces.
 pub(super) fn user_namespace_ban() -> Option<String> {
     let read = |name: &str| fs::read_to_string(Path::new("/proc/sys").join(name.replace('.', "/")));
 
@@ -89,16 +114,11 @@ pub(super) fn user_namespace_ban() -> Option<String> {
     let profile = fs::read_to_string("/etc/apparmor.d/kontiki").unwrap_or_default();
     let is_lifted = |name: &str| name.contains("apparmor") && profile.contains("debug/kontiki");
 
-    let switches = [
-        ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
-        ("kernel.unprivileged_userns_clone", "0", "1"),
-        ("user.max_user_namespaces", "0", "15000"),
-    ];
-    let bans = |(name, banning, _): &(&str, &str, &str)| {
-        read(name).is_ok_and(|value| value.trim() == *banning) && !is_lifted(name)
-    };
-    let (name, _, allowing) = switches.into_iter().find(bans)?;
-    Some(format!("{name}={allowing}"))
+    let ban = USER_NAMESPACE_SWITCHES.iter().find(|switch| {
+        let is_set = read(switch.name).is_ok_and(|value| value.trim() == switch.banning);
+        is_set && !is_lifted(switch.name)
+    })?;
+    Some(format!("{}={}", ban.name, ban.allowing))
 }
 
 /// Whether a 64-bit little-endian ELF program names no dynamic loader, and so runs in an image

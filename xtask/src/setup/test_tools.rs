@@ -1,7 +1,7 @@
-//! Says which tests need which of the distribution's packages, so that a machine without one skips
-//! them by name.
+//! Says which tests need which of the distribution's packages, so that a machine without a package
+//! skips its tests by name.
 //!
-//! The pinned programs are not listed: a test that asks the harness for one that is missing skips
+//! The pinned programs are not listed: a test that asks the harness for a missing program skips
 //! itself.
 
 use super::{TEST_TOOLS, unmet, user_namespace_ban};
@@ -123,7 +123,7 @@ const IN_USER_NAMESPACES: &[&str] = &[
 /// What this machine lacks.
 pub struct Missing {
     packages: Vec<&'static str>,
-    user_namespaces: bool,
+    bans_user_namespaces: bool,
 }
 
 impl Missing {
@@ -133,13 +133,13 @@ impl Missing {
                 .iter()
                 .map(|need| need.package)
                 .collect(),
-            user_namespaces: user_namespace_ban().is_some(),
+            bans_user_namespaces: user_namespace_ban().is_some(),
         }
     }
 
     pub fn reason_to_skip(&self, title: &str) -> Option<String> {
         let is_among = |patterns: &[&str]| patterns.iter().any(|start| title.starts_with(start));
-        if self.user_namespaces && is_among(IN_USER_NAMESPACES) {
+        if self.bans_user_namespaces && is_among(IN_USER_NAMESPACES) {
             return Some("user namespaces are not allowed".to_owned());
         }
 
@@ -151,6 +151,7 @@ impl Missing {
     }
 }
 
+/// Lists the starts of titles that this module names.
 pub fn patterns() -> impl Iterator<Item = &'static &'static str> {
     let of_packages = USERS.iter().flat_map(|(_, patterns)| *patterns);
     of_packages.chain(IN_USER_NAMESPACES)
@@ -174,7 +175,7 @@ mod tests {
     fn only_the_tests_of_a_missing_tool_are_skipped() {
         let missing = Missing {
             packages: vec!["skopeo"],
-            user_namespaces: false,
+            bans_user_namespaces: false,
         };
 
         let reason = missing.reason_to_skip("e2e kubernetes::node::registry::a");
