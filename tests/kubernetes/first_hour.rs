@@ -6,7 +6,7 @@ use crate::support::{text, wait_for};
 
 const SHORT: &str = "--duration=1s --warm-up=0s";
 
-/// Other tests' development clusters are in the shared temporary directory.
+/// Keeps a command from finding other tests' development clusters in the shared temporary directory.
 fn alone(line: &str) -> String {
     format!("TMPDIR=$HOME {line}")
 }
@@ -27,11 +27,12 @@ fn each_start_ends_with_a_block_and_the_benchmarks_find_the_server() {
 
     first.spawn_up("kontiki up");
     let join = first.join_commands("up").swap_remove(0);
+    let printed = first.printed("up");
     assert!(
-        first
-            .printed("up")
-            .starts_with("\nThe cluster is ready, with first as")
+        printed.starts_with("\nThe cluster is ready, with first as"),
+        "{printed}"
     );
+
     second.spawn_up(&join);
     let block = wait_for("the block of the second machine", TIMEOUT, || {
         Some(second.printed("up")).filter(|printed| printed.contains("This machine is ready"))
@@ -40,42 +41,40 @@ fn each_start_ends_with_a_block_and_the_benchmarks_find_the_server() {
         block.contains(KUBECONFIG) && !block.contains("--token K1"),
         "{block}"
     );
-    assert!(
-        !first.logged("up").contains("cannot connect"),
-        "{}",
-        first.logged("up")
-    );
+    let log = first.logged("up");
+    assert!(!log.contains("cannot connect"), "{log}");
 
     let servers =
         || first.kubectl("get nodes --selector node-role.kubernetes.io/server --output name");
     assert_eq!(servers(), "node/first\nnode/second\n");
 
-    let measured = second.succeed(&format!("kontiki bench put:1 {SHORT}"));
+    commands_find_the_local_server(&second);
+
+    first.succeed("kontiki member remove second --yes");
+    let ask = format!("kubectl --kubeconfig {KUBECONFIG} get nodes");
+    wait_for("the API to serve again", TIMEOUT, || {
+        first.run(&ask).status.success().then_some(())
+    });
+    assert_eq!(servers(), "node/first\n");
+}
+
+/// Without flags, commands reach the machine's server. With a bare address, they explain its TLS.
+fn commands_find_the_local_server(machine: &Machine) {
+    let measured = machine.succeed(&format!("kontiki bench put:1 {SHORT}"));
     assert!(
         measured.contains(", the server in /var/lib/kontiki/server"),
         "{measured}"
     );
-    second.succeed("kontiki snapshot save snapshot");
+    machine.succeed("kontiki snapshot save snapshot");
+
     for command in ["bench put:1", "bench failover", "snapshot save snapshot"] {
-        let advice = refusal(
-            &second,
-            &format!("kontiki {command} --endpoints 127.0.0.1:2379"),
-        );
+        let line = format!("kontiki {command} --endpoints 127.0.0.1:2379");
+        let advice = refusal(machine, &line);
         assert!(
             advice.contains("speaks TLS") && advice.contains("etcdctl.env"),
             "{advice}"
         );
     }
-
-    first.succeed("kontiki member remove second --yes");
-    wait_for("the API to serve again", TIMEOUT, || {
-        first
-            .run(&format!("kubectl --kubeconfig {KUBECONFIG} get nodes"))
-            .status
-            .success()
-            .then_some(())
-    });
-    assert_eq!(servers(), "node/first\n");
 }
 
 #[test]
@@ -93,7 +92,7 @@ fn commands_find_a_development_cluster_or_say_that_there_is_none() {
         assert!(advice.contains("kontiki dev start"), "{advice}");
     }
 
-    // In the foreground, it gives kubectl no context.
+    // A cluster in the foreground gives kubectl no context.
     desk.spawn("dev", &alone("kontiki dev --servers 1 --agents 0"));
     wait_for("the cluster", TIMEOUT, || {
         desk.printed("dev").contains("Try:").then_some(())

@@ -1,5 +1,7 @@
 //! A user with a role in one namespace, who works from another machine.
 
+use std::process::Output;
+
 use crate::support::dev::TIMEOUT;
 use crate::support::images::busybox_image;
 use crate::support::machines::{Machine, Network};
@@ -33,21 +35,42 @@ fn one_command_opens_one_namespace_to_top_why_trace_and_plan() {
     server.await_node("server");
 
     server.kubectl("create priorityclass usual --value 5");
-    for (namespace, name) in [("shop", "web"), ("bank", "vault")] {
-        server.kubectl(&format!("create namespace {namespace}"));
-        let manifest = DEPLOYMENT.replace("NAME", name);
-        server.kubectl(&format!(
-            "-n {namespace} apply -f - <<'END'\n{manifest}\nEND"
-        ));
-        server.kubectl(&format!("-n {namespace} rollout status deployment/{name}"));
-    }
-    let pod_in = |namespace: &str| {
-        server.kubectl(&format!(
-            "-n {namespace} get pods -o 'jsonpath={{.items[0].metadata.name}}'"
-        ))
-    };
-    let (own, foreign) = (pod_in("shop"), pod_in("bank"));
+    let own = deploy(&server, "shop", "web");
+    let foreign = deploy(&server, "bank", "vault");
 
+    a_mistyped_namespace_or_role_gets_no_kubeconfig(&server);
+
+    // The second run adds no binding.
+    let file = laptop.home().join("config");
+    let line = format!(
+        "kontiki kubeconfig --user ann -n shop --out '{}'",
+        file.display()
+    );
+    server.succeed(&line);
+    server.succeed(&line);
+    let bindings = server.kubectl("-n shop get rolebindings -o name");
+    assert_eq!(bindings.lines().count(), 1, "{bindings}");
+
+    the_own_namespace_is_open(&laptop, &own);
+    the_rest_of_the_cluster_is_closed(&laptop, &foreign);
+}
+
+/// Runs a Deployment in a new namespace, and returns the name of its pod.
+fn deploy(server: &Machine, namespace: &str, name: &str) -> String {
+    server.kubectl(&format!("create namespace {namespace}"));
+    let kubectl = |arguments: &str| server.kubectl(&format!("-n {namespace} {arguments}"));
+
+    let manifest = DEPLOYMENT.replace("NAME", name);
+    kubectl(&format!("apply -f - <<'END'\n{manifest}\nEND"));
+    kubectl(&format!("rollout status deployment/{name}"));
+    kubectl("get pods -o 'jsonpath={.items[0].metadata.name}'")
+}
+
+fn as_ann(laptop: &Machine, line: &str) -> Output {
+    laptop.run(&format!("export KUBECONFIG=config; {line}"))
+}
+
+fn a_mistyped_namespace_or_role_gets_no_kubeconfig(server: &Machine) {
     for (flags, reason) in [
         ("-n shp", "namespace shp does not"),
         ("-n shop --role edti", "edti does not"),
@@ -58,24 +81,12 @@ fn one_command_opens_one_namespace_to_top_why_trace_and_plan() {
             "{refused:?}"
         );
     }
-    let file = laptop.home().join("config");
-    for _ in 0..2 {
-        server.succeed(&format!(
-            "kontiki kubeconfig --user ann -n shop --out '{}'",
-            file.display()
-        ));
-    }
-    assert_eq!(
-        server
-            .kubectl("-n shop get rolebindings -o name")
-            .lines()
-            .count(),
-        1
-    );
+}
 
-    let as_ann = |line: &str| laptop.run(&format!("export KUBECONFIG=config; {line}"));
+/// `own` is a pod in the user's namespace.
+fn the_own_namespace_is_open(laptop: &Machine, own: &str) {
     let shown = |line: &str| {
-        let output = as_ann(line);
+        let output = as_ann(laptop, line);
         let all = text(&output.stdout) + &text(&output.stderr);
         assert!(
             output.status.success() && !all.contains("vault"),
@@ -85,9 +96,8 @@ fn one_command_opens_one_namespace_to_top_why_trace_and_plan() {
     };
 
     wait_for("the pod's metrics", TIMEOUT, || {
-        text(&as_ann("kubectl top pods").stdout)
-            .contains(&own)
-            .then_some(())
+        let listed = text(&as_ann(laptop, "kubectl top pods").stdout);
+        listed.contains(own).then_some(())
     });
     assert!(shown("kontiki why").contains("nothing wrong in the namespace shop"));
     assert!(shown(&format!("kontiki why {own}")).contains("nothing wrong with Pod"));
@@ -98,7 +108,10 @@ fn one_command_opens_one_namespace_to_top_why_trace_and_plan() {
         .replace("replicas: 1", "replicas: 3");
     let plan = shown(&format!("kontiki plan -f - <<'END'\n{scaled}\nEND"));
     assert_eq!(plan.matches("on some node").count(), 2, "{plan}");
+}
 
+/// `foreign` is a pod in another namespace.
+fn the_rest_of_the_cluster_is_closed(laptop: &Machine, foreign: &str) {
     for line in [
         "kubectl top pods -n bank".to_owned(),
         "kubectl top nodes".to_owned(),
@@ -108,11 +121,11 @@ fn one_command_opens_one_namespace_to_top_why_trace_and_plan() {
             "kubectl get --raw '/api/v1/namespaces/bank/pods/{foreign}/log?kontiki/timeline=true'"
         ),
     ] {
-        let refused = as_ann(&line);
+        let refused = as_ann(laptop, &line);
         assert!(
             text(&refused.stderr).contains("forbidden"),
             "{line}: {refused:?}"
         );
     }
-    assert!(!text(&as_ann("kontiki why -A").stdout).contains("vault"));
+    assert!(!text(&as_ann(laptop, "kontiki why -A").stdout).contains("vault"));
 }

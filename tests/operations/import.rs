@@ -1,5 +1,5 @@
 //! `kontiki import` and `kontiki backup export`, on what kubeadm would leave on a machine.
-//! `cargo xtask kubeadm-test` has the real one.
+//! `cargo xtask kubeadm-test` runs real kubeadm.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -14,7 +14,7 @@ const IMPORT: &str = "kontiki import old.db --kubernetes-dir kubernetes --config
 const ISSUER: &str = "https://issuer.example.com";
 const KEY: [u8; 32] = [7; 32];
 
-/// RSA keys in PKCS #1, as kubeadm's are.
+/// Creates the keys and certificates. The keys are RSA in PKCS #1, as kubeadm's are.
 const PKI: &str = "
     mkdir -p kubernetes/pki kubernetes/manifests && cd kubernetes/pki
     for name in ca front-proxy-ca sa apiserver admin; do openssl genrsa -traditional -out $name.key 2048; done
@@ -71,7 +71,7 @@ fn write_encryption(machine: &Machine, key: [u8; 32]) {
     );
 }
 
-/// Signed by OpenSSL, as kube-controller-manager would.
+/// Returns a token as kube-controller-manager would put it into a Secret. OpenSSL signs it.
 fn legacy_token(machine: &Machine) -> String {
     let claims = json!({
         "iss": "kubernetes/serviceaccount", "sub": "system:serviceaccount:default:robot",
@@ -92,7 +92,7 @@ fn legacy_token(machine: &Machine) -> String {
     )
 }
 
-/// Leaves `kubernetes/` and `old.db`, and returns a token of that cluster.
+/// Leaves `kubernetes/` and `old.db`, and returns a token of the old cluster.
 fn old_cluster(machine: &Machine) -> String {
     machine.succeed(&format!("set -e; {PKI}"));
     write_manifests(machine, "v1.34.1", "");
@@ -103,6 +103,15 @@ fn old_cluster(machine: &Machine) -> String {
     let is_ready = || machine.run("etcdctl get a").status.success().then_some(());
     wait_for("the store", TIMEOUT, is_ready);
 
+    store_objects(machine, &token);
+    machine.succeed("kontiki snapshot save old.db");
+    machine.stop("store");
+    token
+}
+
+/// Stores a Namespace, a ServiceAccount and the encrypted Secret of its `token`, as kube-apiserver
+/// would.
+fn store_objects(machine: &Machine, token: &str) {
     let encode = |kind: &str, mut object: Value| {
         object["metadata"]["uid"] = format!("uid-of-{kind}").into();
         write(
@@ -121,7 +130,7 @@ fn old_cluster(machine: &Machine) -> String {
 
     robot["metadata"]["annotations"] = json!({"kubernetes.io/service-account.name": "robot"});
     robot["type"] = "kubernetes.io/service-account-token".into();
-    robot["data"] = json!({"token": STANDARD.encode(&token)});
+    robot["data"] = json!({"token": STANDARD.encode(token)});
     encode("Secret", robot);
     let iv = "iviviviviviviviv";
     machine.succeed(&format!(
@@ -130,10 +139,6 @@ fn old_cluster(machine: &Machine) -> String {
         "07".repeat(KEY.len()),
         "6976".repeat(iv.len() / 2)
     ));
-
-    machine.succeed("kontiki snapshot save old.db");
-    machine.stop("store");
-    token
 }
 
 #[test]
@@ -153,8 +158,10 @@ fn an_import_that_would_lose_something_is_refused_by_name_and_changes_nothing() 
 
     machine.succeed("truncate --size -4096 old.db");
     is_refused_for("old.db is truncated");
+
     write_encryption(&machine, [8; 32]);
     is_refused_for("the encryption key \"old\" is wrong");
+
     for (key, cause) in [
         ("ca", "ca.key is not the key of"),
         ("sa", "sa.key is the wrong key"),
@@ -162,14 +169,17 @@ fn an_import_that_would_lose_something_is_refused_by_name_and_changes_nothing() 
         machine.succeed(&format!("cd kubernetes/pki && cp admin.key {key}.key"));
         is_refused_for(cause);
     }
+
     write_manifests(&machine, "v1.99.0", "");
     is_refused_for("Kubernetes 1.99, which is newer");
+
     write_manifests(
         &machine,
         "v1.34.1",
         "--service-cluster-ip-range=10.244.0.0/16",
     );
     is_refused_for("--pod-network and --service-network overlap");
+
     write_manifests(
         &machine,
         "v1.34.1",
@@ -224,10 +234,8 @@ fn the_credentials_and_objects_of_a_cluster_outlast_its_way_in_and_out() {
 
     let minted = machine.succeed(&format!("{admin} create token robot"));
     let claims = kontiki_encodings::jwt::unverified_claims(minted.trim()).unwrap();
-    assert_eq!(
-        (&claims["iss"], &claims["aud"]),
-        (&json!(ISSUER), &json!([ISSUER]))
-    );
+    assert_eq!(claims["iss"], ISSUER);
+    assert_eq!(claims["aud"], json!([ISSUER]));
 
     let trusted = machine.kubectl(
         "-n kube-system get configmap extension-apiserver-authentication \

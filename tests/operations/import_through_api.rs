@@ -73,7 +73,8 @@ metadata:
 
 #[test]
 fn a_namespace_comes_over_and_a_second_run_brings_what_has_changed() {
-    let (source, target) = (Dev::start(1, 0), Dev::start(1, 0));
+    let source = Dev::start(1, 0);
+    let target = Dev::start(1, 0);
     let [old, new] = [&source, &target].map(|dev| dev.kubectl().with("--namespace=shop"));
     fill(&old);
 
@@ -111,7 +112,7 @@ fn a_namespace_comes_over_and_a_second_run_brings_what_has_changed() {
     assert_eq!(new.field("configmap/taken", ".data.by"), "target");
     assert_eq!(new.field("pvc/data", ".status.phase"), "Bound");
 
-    // The field managers have come along, or this would conflict with the import.
+    // The field managers have come along, or this apply would conflict with the import.
     let service = SOURCE.split("---").find(|it| it.contains("kind: Service"));
     apply(&new, &service.unwrap().replace("30080", "30081"));
 

@@ -12,7 +12,7 @@ use crate::support::machines::{Machine, Network};
 use crate::support::visits::{self, Visitor};
 use crate::support::{await_eq, wait_for};
 
-/// A replica that a loaded machine starts late must not move.
+/// The grace is long, so that a replica that a loaded machine starts late does not move.
 const UP: &str = "kontiki up --node-grace 300";
 const HEALTH_PORT: u16 = 30999;
 const GATEWAY_PORT: u16 = 30998;
@@ -137,13 +137,13 @@ fn pids(machine: &Machine, subcommand: &str) -> Vec<String> {
     machine.succeed(&list).lines().map(str::to_owned).collect()
 }
 
-/// Waits until a data plane other than these is in charge, and returns its pid.
+/// Waits until a data plane that is not among the `earlier` pids is in charge. Returns the new pids.
 fn await_successor(machine: &Machine, earlier: &[String]) -> Vec<String> {
     wait_for("a new data plane", TIMEOUT, || {
         let mut new = pids(machine, "data-plane");
         new.retain(|pid| !earlier.contains(pid));
 
-        // The one in charge has the listener at which the next agent finds it.
+        // The data plane in charge has the listener at which the next agent finds it.
         let listeners = machine.succeed("ss --unix --listening --processes");
         let is_in_charge = listeners.contains(&format!("pid={},", new.first()?));
         is_in_charge.then_some(new)
@@ -169,13 +169,12 @@ fn begin_request(machine: &Machine) -> Option<BufReader<TcpStream>> {
 }
 
 fn statuses(address: &str) -> String {
-    let status = |port| {
+    let status = |port| -> Option<String> {
         let line = get(address, port)?.lines().next()?.ok()?;
         Some(line.split(' ').nth(1)?.to_owned())
     };
-    let statuses = [HEALTH_PORT, GATEWAY_PORT].map(status);
-    statuses
-        .map(|status| status.unwrap_or("none".to_owned()))
+    [HEALTH_PORT, GATEWAY_PORT]
+        .map(|port| status(port).unwrap_or_else(|| "none".to_owned()))
         .join(" ")
 }
 

@@ -53,7 +53,7 @@ pub(super) fn command(package: &Path, flags: &str) -> String {
     format!("kontiki upgrade {} --yes {flags}", package.display())
 }
 
-/// Both outputs of an upgrade that fails.
+/// Runs an upgrade that must fail, and returns both of its outputs.
 #[track_caller]
 fn refusal(machine: &Machine, line: &str) -> String {
     let output = machine.run(&format!("{line} 2>&1"));

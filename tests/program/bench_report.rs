@@ -34,13 +34,9 @@ pub fn read_report(dir: &Path, benchmark: &str, figure: &str) -> Value {
     ] {
         assert!(page.contains(shown), "{shown}");
     }
-    let names = Vec::from_iter(
-        results["figures"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|it| &it["name"]),
-    );
+
+    let figures = results["figures"].as_array().unwrap();
+    let names: Vec<_> = figures.iter().map(|it| &it["name"]).collect();
     assert!(names.contains(&&figure.into()), "{names:?}");
     results
 }
@@ -69,10 +65,8 @@ async fn a_saved_run_is_the_baseline_of_the_next_and_thresholds_decide_the_exit_
     );
     assert!(kept.status.success(), "{kept:?}");
     let results = read_report(dir.path(), "store", "put:1/p99");
-    assert_eq!(
-        [&results["passed"], &results["thresholds"][0]["passed"]],
-        [true, true]
-    );
+    assert_eq!(results["passed"], true);
+    assert_eq!(results["thresholds"][0]["passed"], true);
 
     let missed = bench(
         endpoints,

@@ -59,7 +59,7 @@ impl Hooked {
         }
     }
 
-    /// Returns the answer.
+    /// Sends a request in the default namespace, and returns the answer.
     fn send(&self, method: &str, path: &str, body: &Value) -> Value {
         let (_, answer) = self
             .client
@@ -67,7 +67,7 @@ impl Hooked {
         serde_json::from_str(&answer).unwrap_or_default()
     }
 
-    /// Returns what the webhook has seen.
+    /// Sends a request, and returns what the webhook has seen of it.
     fn review(&self, method: &str, path: &str, body: &Value) -> Value {
         self.send(method, path, body);
         self.exchange.lock().unwrap().request.take()
@@ -82,7 +82,8 @@ fn rules(resources: &[&str]) -> Value {
     json!([{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": resources}])
 }
 
-/// A list waits for the cache from which admission reads.
+/// Creates an object of admission, and waits until it applies: a list waits for the cache from which
+/// admission reads.
 fn register(client: &Client, resource: &str, object: &Value) {
     let path = format!("{REGISTRATION}/{resource}");
     client.create(&path, object);
@@ -107,7 +108,9 @@ fn pod(name_field: &str) -> Value {
 #[test]
 fn a_new_object_gets_its_identity_after_the_mutating_webhooks() {
     let hooked = Hooked::start();
+
     let request = hooked.review("POST", "pods", &pod("generateName"));
+
     assert_eq!(request.get("name"), None);
     for field in ["name", "uid", "creationTimestamp", "generation"] {
         assert_eq!(request["object"]["metadata"].get(field), None, "{field}");
@@ -163,6 +166,7 @@ fn a_review_describes_the_request_as_it_was_sent() {
 #[test]
 fn a_webhook_is_told_the_time_that_the_request_has_left() {
     let hooked = Hooked::start();
+
     hooked.send("POST", "pods?timeout=20s", &pod("generateName"));
 
     let query = hooked.exchange.lock().unwrap().query.clone();
@@ -180,12 +184,11 @@ fn a_policy_protects_webhook_configurations_but_not_itself() {
     enforce(client, "*", "false");
 
     let delete = |resource| client.send("DELETE", &format!("{REGISTRATION}/{resource}/test"), "");
-    assert!(
-        delete("mutatingwebhookconfigurations")
-            .1
-            .contains("denied request")
-    );
-    assert_eq!(delete("validatingadmissionpolicies").0, 200);
+    let (_, refusal) = delete("mutatingwebhookconfigurations");
+    let (code, _) = delete("validatingadmissionpolicies");
+
+    assert!(refusal.contains("denied request"), "{refusal}");
+    assert_eq!(code, 200);
 }
 
 #[test]
@@ -200,6 +203,7 @@ fn a_pod_that_pod_security_refuses_is_counted_once() {
         "/api/v1/namespaces",
         &json!({"metadata": {"name": "a", "labels": labels}}),
     );
+
     client.send(
         "POST",
         "/api/v1/namespaces/a/pods",
@@ -226,10 +230,9 @@ fn a_policy_sees_the_defaults_of_a_token_request() {
     enforce(client, "serviceaccounts/token", limit);
 
     let ask = |spec| hooked.send("POST", "serviceaccounts/a/token", &json!({"spec": spec}));
-    assert!(ask(json!({}))["status"]["token"].is_string());
-    assert!(
-        ask(json!({"expirationSeconds": 3601}))
-            .to_string()
-            .contains("failed expression")
-    );
+    let granted = ask(json!({}));
+    let refusal = ask(json!({"expirationSeconds": 3601})).to_string();
+
+    assert!(granted["status"]["token"].is_string(), "{granted}");
+    assert!(refusal.contains("failed expression"), "{refusal}");
 }

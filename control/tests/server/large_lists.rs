@@ -35,7 +35,7 @@ async fn overflow_window(admin: &Client, round: &str) {
         assert_eq!(call(admin, "PATCH", &path, patch).await.0, 200);
     }
 
-    // A consistent read waits until the cache has them.
+    // A consistent read waits until the cache has the changes.
     let path = format!("{MAPS}?labelSelector=nothing");
     assert_eq!(call(admin, "GET", &path, Value::Null).await.0, 200);
 }
@@ -45,7 +45,7 @@ async fn open(admin: &Client, query: &str) -> Body {
     admin.send(request.unwrap()).await.unwrap().into_body()
 }
 
-/// The type of the watch's first event that is no `ADDED`.
+/// Returns the type of the watch's first event that is no `ADDED`.
 async fn first_change(mut watch: Body) -> String {
     let mut unread = Vec::new();
     loop {
@@ -64,6 +64,7 @@ async fn first_change(mut watch: Body) -> String {
     }
 }
 
+/// Reads a list to its end, and returns the first change of a watch that follows the list.
 async fn watch_after(admin: &Client, list: Body) -> String {
     let list: Value = serde_json::from_slice(&list.collect_bytes().await.unwrap()).unwrap();
     let version = list["metadata"]["resourceVersion"].as_str().unwrap();

@@ -47,6 +47,13 @@ async fn answers_come_in_the_accepted_form() {
         assert_eq!(content_type.split(';').next(), accept.split(';').next());
         assert!(body.contains(content), "{path} as {accept}: {body}");
     }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unknown_form_is_refused_for_answers_and_for_bodies() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
 
     let unknown = Request::get("/api").header(ACCEPT, "text/html");
     assert_eq!(exchange(admin, unknown, &Value::Null).await.status(), 406);

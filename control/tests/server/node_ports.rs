@@ -56,19 +56,26 @@ async fn services_that_change_their_types_never_share_a_node_port() {
     let start = list["metadata"]["resourceVersion"].as_str().unwrap();
     let watch = format!("/api/v1/services?watch=1&timeoutSeconds=1&resourceVersion={start}");
     let events = exchange(&admins[0], Request::get(watch), &Value::Null).await;
+    let checked = assert_one_holder_per_port(events.body());
+    assert!(checked > STEPS, "{checked}");
+    world.stop().await;
+}
+
+/// Replays the events of a watch of Services. Returns how many of the events have a node port.
+fn assert_one_holder_per_port(events: &[u8]) -> usize {
     let mut holders: BTreeMap<u64, Value> = BTreeMap::new();
     let mut checked = 0;
-    for event in serde_json::Deserializer::from_slice(events.body()).into_iter::<Value>() {
+    for event in serde_json::Deserializer::from_slice(events).into_iter::<Value>() {
         let event = event.unwrap();
         let namespace = &event["object"]["metadata"]["namespace"];
         holders.retain(|_, holder| holder != namespace);
 
-        let port = event["object"]["spec"]["ports"][0]["nodePort"].as_u64();
-        if let Some(port) = port.filter(|_| event["type"] != "DELETED") {
+        if event["type"] != "DELETED"
+            && let Some(port) = event["object"]["spec"]["ports"][0]["nodePort"].as_u64()
+        {
             assert_eq!(holders.insert(port, namespace.clone()), None, "{event}");
             checked += 1;
         }
     }
-    assert!(checked > STEPS, "{checked}");
-    world.stop().await;
+    checked
 }

@@ -17,8 +17,8 @@ const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitio
 /// A size that the webhook refuses.
 const UNCONVERTIBLE: u32 = 13;
 
-/// A sail has a `size` in v1, which is stored, and an `area` in the others. The default of its
-/// `cloth` differs.
+/// Returns the definition of sails. A sail has a `size` in v1, which is stored, and an `area` in the
+/// other versions. Each version has another default for its `cloth`.
 pub fn versions_of_sails() -> Value {
     let version = |name: &str, size: &str, cloth: Option<&str>| {
         let part = json!({"type": "object", "properties": {
@@ -223,14 +223,9 @@ async fn a_definition_is_established_only_with_a_readable_bundle_and_then_keeps_
     placeholder["webhook"]["clientConfig"]["caBundle"] = "Cg==".into();
     let set = async |conversion: &Value| {
         let path = format!("{DEFINITIONS}/sails.test.io");
-        call(
-            admin,
-            "PATCH",
-            &path,
-            json!({"spec": {"conversion": conversion}}),
-        )
-        .await
-        .0
+        let patch = json!({"spec": {"conversion": conversion}});
+        let (code, _) = call(admin, "PATCH", &path, patch).await;
+        code
     };
 
     let mut definition = versions_of_sails();
@@ -257,13 +252,9 @@ async fn a_condition_follows_the_approval_of_a_protected_group() {
     wait_for_reason(admin, "UnapprovedAnnotation").await;
 
     let patch = json!({"metadata": {"annotations": annotations("https://example.com/1")}});
-    call(
-        admin,
-        "PATCH",
-        &format!("{DEFINITIONS}/sails.test.k8s.io"),
-        patch,
-    )
-    .await;
+    let path = format!("{DEFINITIONS}/sails.test.k8s.io");
+    call(admin, "PATCH", &path, patch).await;
+
     wait_for_reason(admin, "ApprovedAnnotation").await;
     world.stop().await;
 }
@@ -382,6 +373,7 @@ async fn a_watch_that_lags_behind_the_end_of_its_kind_still_gets_the_last_deleti
 
     let watch = Request::get(sails("v2") + "?watch=true").body(Vec::new().into());
     let watch = admin.send(watch.unwrap()).await.unwrap();
+
     create(admin, &sails("v1"), sail("v1", json!({}))).await;
     let path = format!("{DEFINITIONS}/sails.test.io");
     call(admin, "DELETE", &path, Value::Null).await;
@@ -417,14 +409,10 @@ async fn the_cleanup_of_a_definition_spares_its_successor() {
     };
     assert!(observe().await.contains("Terminating"));
 
-    call(
-        admin,
-        "PATCH",
-        path,
-        json!({"metadata": {"finalizers": null}}),
-    )
-    .await;
+    let release = json!({"metadata": {"finalizers": null}});
+    call(admin, "PATCH", path, release).await;
     define(admin, versions_of_sails()).await;
+
     assert!(!observe().await.contains("Terminating"));
     world.stop().await;
 }

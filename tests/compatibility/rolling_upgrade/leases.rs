@@ -15,7 +15,7 @@ use crate::support::dev::TIMEOUT;
 use crate::support::store::StoreCluster;
 
 const MEMBERS: usize = 3;
-/// More than a follower has in flight to a leader that takes one lease per call.
+/// There are more leases than a follower has in flight to a leader that takes one lease per call.
 const LEASES: i64 = 300;
 const TTL_S: i64 = 600;
 const SHORT_LEASE: i64 = LEASES + 1;
@@ -42,7 +42,7 @@ async fn no_lease_is_lost_and_none_outlives_its_ttl() {
         cluster.start_member(upgraded);
         cluster.await_ready(upgraded).await;
 
-        // The last member is an old one until the last step.
+        // The last member runs the old release until the last step.
         for leader in [upgraded, MEMBERS - 1] {
             move_leader(&cluster, leader).await;
             grant_with_key(cluster.channel(0), SHORT_LEASE, SHORT_TTL_S).await;
@@ -110,7 +110,7 @@ async fn move_leader(cluster: &StoreCluster, to: usize) {
     eventually("the leader has moved", moved).await;
 }
 
-/// Renews all leases on one stream, with the expired one among them.
+/// Renews all leases on one stream, with the expired lease among them.
 async fn assert_renews_all(channel: Channel) {
     let mut expected: Vec<(i64, i64)> = (1..=LEASES).map(|id| (id, TTL_S)).collect();
     expected.insert(expected.len() / 2, (SHORT_LEASE, 0));

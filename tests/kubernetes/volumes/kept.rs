@@ -54,102 +54,118 @@ fn await_no_volumes(kubectl: &Kubectl) {
     });
 }
 
+/// Runs `kontiki` as the administrator, and returns what it says, whether or not it succeeds.
+fn as_admin(dev: &Dev, line: &str) -> String {
+    run(dev.kubeconfig(), line).unwrap_or_else(|said| said)
+}
+
+/// `ann` administers the namespace `shop`. `eve` may only view it, and administers `default`.
 #[test]
 fn only_the_undo_of_its_own_claim_brings_a_deleted_volume_back() {
     let mut dev = Dev::start(1, 1);
     let kubectl = dev.kubectl();
     let shop = kubectl.with("--namespace=shop");
-    let admin = |line: &str| run(dev.kubeconfig(), line).unwrap_or_else(|said| said);
-    let ann = dev.kubeconfig_of("ann");
-    let eve = dev.kubeconfig_of("eve");
-
     kubectl.run(&words("create namespace shop"));
-    kubectl.run(&words(
-        "create rolebinding eve --clusterrole=admin --user=eve",
-    ));
-    shop.run(&words(
-        "create rolebinding ann --clusterrole=admin --user=ann",
-    ));
-    shop.run(&words(
-        "create rolebinding eve --clusterrole=view --user=eve",
-    ));
+    for (namespace, role, user) in [
+        (&kubectl, "admin", "eve"),
+        (&shop, "admin", "ann"),
+        (&shop, "view", "eve"),
+    ] {
+        let line = format!("create rolebinding {user} --clusterrole={role} --user={user}");
+        namespace.run(&words(&line));
+    }
+
     shop.file("apply", &application("db"));
     await_starts(&shop, "db", "x");
     let volume = shop.field("pvc/db", ".spec.volumeName");
 
-    // The object goes, and the data comes back with the namespace.
+    the_data_comes_back_with_its_namespace(&dev, &volume);
+
+    shop.run(&words("delete deployment/db pvc/db"));
+    await_no_volumes(&kubectl);
+    another_user_gets_no_kept_volume(&dev, &volume);
+    let remedy = a_new_claim_of_the_same_name_gets_no_kept_volume(&dev);
+
+    // The owner needs no right to volumes or nodes.
+    let line = format!("{} --yes", remedy.strip_prefix("kontiki ").unwrap());
+    run(&dev.kubeconfig_of("ann"), &line).unwrap();
+    shop.file("apply", &WRITER.replace("NAME", "db"));
+    await_starts(&shop, "db", "xxx");
+    assert_eq!(kubectl.field("pvc/db", ".status.phase"), "Pending");
+    assert!(!as_admin(&dev, "status").contains("Kept volumes"));
+    dev.stop();
+}
+
+fn the_data_comes_back_with_its_namespace(dev: &Dev, volume: &str) {
+    let kubectl = dev.kubectl();
     kubectl.run(&words("delete namespace shop"));
     await_no_volumes(&kubectl);
-    let status = admin("status");
+
+    let status = as_admin(dev, "status");
     assert!(
         status.contains("shop/db") && status.contains("Kept volumes: 1,"),
         "{status}"
     );
-    assert!(admin(&format!("undo pv/{volume} --yes")).contains("the undo of its claim"));
+    let said = as_admin(dev, &format!("undo pv/{volume} --yes"));
+    assert!(said.contains("the undo of its claim"), "{said}");
 
     // Without the node, the claim would get an empty volume for good.
     dev.kill("node-1");
-    assert!(admin("undo namespace/shop --yes").contains("Try again once its node runs"));
+    let said = as_admin(dev, "undo namespace/shop --yes");
+    assert!(said.contains("Try again once its node runs"), "{said}");
     assert!(!kubectl.succeeds(&words("get namespace shop")));
+
     dev.restart("node-1");
     wait_for("the node to answer", TIMEOUT, || {
-        admin("status").contains("Kept volumes").then_some(())
+        as_admin(dev, "status")
+            .contains("Kept volumes")
+            .then_some(())
     });
-    assert!(admin("undo namespace/shop --yes").contains("with the data that is there"));
-    await_starts(&shop, "db", "xx");
+    let said = as_admin(dev, "undo namespace/shop --yes");
+    assert!(said.contains("with the data that is there"), "{said}");
+    await_starts(&kubectl.with("--namespace=shop"), "db", "xx");
     kubectl.await_field(
         &format!("pv/{volume}"),
         ".spec.persistentVolumeReclaimPolicy",
         "Delete",
     );
+}
 
-    shop.run(&words("delete deployment/db pvc/db"));
-    await_no_volumes(&kubectl);
-
-    // Neither a claim that names the volume, nor a user who may not create the right one.
+/// Neither a claim that names the volume gets it, nor a user who may not create the right claim.
+fn another_user_gets_no_kept_volume(dev: &Dev, volume: &str) {
+    let kubectl = dev.kubectl();
+    let eve = dev.kubeconfig_of("eve");
     let forged = CLAIM
         .replace("NAME", "db")
         .replace("spec: {", &format!("spec: {{volumeName: {volume}, "));
     kubectl.file("apply", &forged);
     kubectl.run(&words("delete pvc/db"));
-    assert!(
-        run(&eve, "undo pvc/db --yes")
-            .unwrap()
-            .contains("It stays Pending")
-    );
-    assert!(
-        run(&eve, "undo -n shop pvc/db --yes")
-            .unwrap_err()
-            .contains("cannot create")
-    );
-    assert_eq!(kubectl.field("pv", ".items[*].metadata.name"), "");
 
-    // Nor a new claim of the same name, whose own data must be gone at once.
-    kubectl.run(&words(
-        "annotate storageclass/local-path kontiki/keep-deleted=false",
-    ));
+    let said = run(&eve, "undo pvc/db --yes").unwrap();
+    let refusal = run(&eve, "undo -n shop pvc/db --yes").unwrap_err();
+
+    assert!(said.contains("It stays Pending"), "{said}");
+    assert!(refusal.contains("cannot create"), "{refusal}");
+    assert_eq!(kubectl.field("pv", ".items[*].metadata.name"), "");
+}
+
+/// The new claim's own volume is not kept. Returns the command that the refused undo recommends.
+fn a_new_claim_of_the_same_name_gets_no_kept_volume(dev: &Dev) -> String {
+    const ANNOTATE: &str = "annotate storageclass/local-path kontiki/keep-deleted";
+    let kubectl = dev.kubectl();
+    let shop = kubectl.with("--namespace=shop");
+
+    kubectl.run(&words(&format!("{ANNOTATE}=false")));
     shop.file("apply", &application("db"));
     await_starts(&shop, "db", "x");
-    let refusal = run(&ann, "undo -n shop pvc/db --yes").unwrap_err();
-    let remedy = refusal.split('`').nth(1).expect(&refusal);
-    kubectl.run(&words(
-        "annotate storageclass/local-path kontiki/keep-deleted-",
-    ));
+    let refusal = run(&dev.kubeconfig_of("ann"), "undo -n shop pvc/db --yes").unwrap_err();
+
+    kubectl.run(&words(&format!("{ANNOTATE}-")));
     shop.run(&words("delete deployment/db pvc/db"));
     await_no_volumes(&kubectl);
-    assert!(admin("status").contains("Kept volumes: 1,"));
+    assert!(as_admin(dev, "status").contains("Kept volumes: 1,"));
 
-    // The owner needs no right to volumes or nodes.
-    run(
-        &ann,
-        &format!("{} --yes", remedy.strip_prefix("kontiki ").unwrap()),
-    )
-    .unwrap();
-    shop.file("apply", &WRITER.replace("NAME", "db"));
-    await_starts(&shop, "db", "xxx");
-    assert_eq!(kubectl.field("pvc/db", ".status.phase"), "Pending");
-    assert!(!admin("status").contains("Kept volumes"));
-    dev.stop();
+    refusal.split('`').nth(1).expect(&refusal).to_owned()
 }
 
 #[test]

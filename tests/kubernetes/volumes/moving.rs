@@ -1,4 +1,4 @@
-//! `kontiki volume move`, and who may use it. The drill interrupts it.
+//! `kontiki volume move`, and who may use it. The drill tests interrupted moves.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -42,53 +42,22 @@ fn an_administrator_moves_a_volume_and_a_failure_leaves_it_in_use() {
     let target = nodes.split(' ').find(|name| *name != source).unwrap();
     let line = format!("volume move db --to {target} --yes");
 
-    // A namespace's administrator, a reader of everything, and a node.
-    kubectl.run(&words(
-        "create rolebinding ann --clusterrole=admin --user=ann",
-    ));
-    kubectl.run(&words(
-        "create clusterrole read --verb=get,list --resource=pv,pvc,pods,nodes,nodes/proxy",
-    ));
-    kubectl.run(&words(
-        "create clusterrolebinding bob --clusterrole=read --user=bob",
-    ));
-    let copy = kubectl.manifest(r#"{"volume": "any"}"#);
     let export = format!(
         "/api/v1/nodes/{source}/proxy/volumes/{}/export",
         old.file_name().unwrap().display()
     );
-    for user in ["ann", "bob"] {
-        let refusal = run(&dev.kubeconfig_of(user), &line).unwrap_err();
-        assert!(refusal.contains("forbidden"), "{user}: {refusal}");
-    }
-    for (user, group) in [
-        ("ann", "staff"),
-        ("bob", "staff"),
-        (&format!("system:node:{target}"), "system:nodes"),
-    ] {
-        let user = kubectl
-            .with(format!("--as={user}"))
-            .with(format!("--as-group={group}"));
-        for path in ["/kontiki/v1/volumes/copy", &export] {
-            let refusal =
-                user.refused(&["create", "--raw", path, "-f", copy.path().to_str().unwrap()]);
-            assert!(refusal.contains("Forbidden"), "{refusal}");
-        }
-    }
-    assert!(!kubectl.succeeds(&["--as=bob", "get", "--raw", &export]));
+    only_a_cluster_administrator_may_copy(&dev, &line, &export, target);
     let busy = kubectl.refused(&["create", "--raw", &export, "-f", "/dev/null"]);
     assert!(busy.contains("conflict"), "{busy}");
 
     // Outside of a move, a volume's place stays immutable.
     let volume = format!("pv/{}", kubectl.field("pvc/db", ".spec.volumeName"));
     let elsewhere = r#"-p={"spec":{"local":{"path":"/etc"}}}"#;
-    assert!(
-        kubectl
-            .refused(&["patch", &volume, elsewhere])
-            .contains("immutable")
-    );
+    let refusal = kubectl.refused(&["patch", &volume, elsewhere]);
+    assert!(refusal.contains("immutable"), "{refusal}");
     await_starts(&kubectl, "db", "x");
 
+    // A mount point in the volume fails the copy.
     let mounted = Mounted(old.join("mounted"));
     succeed(
         Command::new("mount")
@@ -101,7 +70,8 @@ fn an_administrator_moves_a_volume_and_a_failure_leaves_it_in_use() {
         "{failure}"
     );
     await_starts(&kubectl, "db", "xx");
-    assert_eq!((node(), directory()), (source, old.clone()));
+    assert_eq!(node(), source);
+    assert_eq!(directory(), old);
     drop(mounted);
 
     kubectl.run(&words(
@@ -110,7 +80,8 @@ fn an_administrator_moves_a_volume_and_a_failure_leaves_it_in_use() {
     let said = run(&dev.kubeconfig_of("cat"), &line).unwrap();
     assert!(said.contains("Copied and verified"), "{said}");
     await_starts(&kubectl, "db", "xxx");
-    assert_eq!((node().as_str(), in_pod(LIST)), (target, files));
+    assert_eq!(node(), target);
+    assert_eq!(in_pod(LIST), files);
     assert!(directory().join("same").metadata().unwrap().blocks() < 20_000);
     assert!(!old.exists());
 
@@ -127,4 +98,39 @@ fn an_administrator_moves_a_volume_and_a_failure_leaves_it_in_use() {
     run(admin, "undo deployment/db --yes").unwrap();
     await_starts(&kubectl, "db", "xxxx");
     dev.stop();
+}
+
+/// Tries the command `line` and the routes behind it as a namespace's administrator, as a reader of
+/// everything, and as the node `target`.
+fn only_a_cluster_administrator_may_copy(dev: &Dev, line: &str, export: &str, target: &str) {
+    let kubectl = dev.kubectl();
+    for grant in [
+        "create rolebinding ann --clusterrole=admin --user=ann",
+        "create clusterrole read --verb=get,list --resource=pv,pvc,pods,nodes,nodes/proxy",
+        "create clusterrolebinding bob --clusterrole=read --user=bob",
+    ] {
+        kubectl.run(&words(grant));
+    }
+
+    for user in ["ann", "bob"] {
+        let refusal = run(&dev.kubeconfig_of(user), line).unwrap_err();
+        assert!(refusal.contains("forbidden"), "{user}: {refusal}");
+    }
+
+    let body = kubectl.manifest(r#"{"volume": "any"}"#);
+    let body_path = body.path().to_str().unwrap();
+    for (user, group) in [
+        ("ann", "staff"),
+        ("bob", "staff"),
+        (&format!("system:node:{target}"), "system:nodes"),
+    ] {
+        let caller = kubectl
+            .with(format!("--as={user}"))
+            .with(format!("--as-group={group}"));
+        for path in ["/kontiki/v1/volumes/copy", export] {
+            let refusal = caller.refused(&["create", "--raw", path, "-f", body_path]);
+            assert!(refusal.contains("Forbidden"), "{refusal}");
+        }
+    }
+    assert!(!kubectl.succeeds(&["--as=bob", "get", "--raw", export]));
 }

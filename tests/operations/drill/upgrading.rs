@@ -14,7 +14,7 @@ use crate::support::{poll, wait_for};
 /// A trial takes about this long, from the restart until the program is installed.
 const TRIAL_MS: u64 = 10_000;
 
-/// `examples/visits` must not notice.
+/// Upgrades the cluster from the machine `at`. No visitor of `examples/visits` may notice.
 pub fn upgrade(lab: &mut Lab, at: usize) {
     let new = prepare(lab);
     visits::deploy_in("visits", &lab.machines);
@@ -37,12 +37,12 @@ pub fn lose_power_in_upgrade(lab: &mut Lab, at: usize) {
     let machine = &lab.machines[at];
     let staging_dir = programs::staging_dir(machine);
     wait_for("the upgrade to reach the machine", 2 * TIMEOUT, || {
-        if is_on_trial {
+        let has_arrived = if is_on_trial {
             programs::executable(machine, "up").starts_with(&staging_dir)
         } else {
             staging_dir.exists()
-        }
-        .then_some(())
+        };
+        has_arrived.then_some(())
     });
     if is_on_trial {
         // The installation ends the wait early, so that the moment after it is tried too.
@@ -64,7 +64,7 @@ pub fn lose_power_in_upgrade(lab: &mut Lab, at: usize) {
     note(&(commander.printed("upgrade") + &commander.logged("upgrade")));
 
     // The command may have given up on another machine, which then has restarted too.
-    (0..NAMES.len()).for_each(|at| lab.await_health(at));
+    (0..NAMES.len()).for_each(|each| lab.await_health(each));
     finish(lab, other, new);
 }
 
@@ -86,6 +86,7 @@ fn prepare(lab: &mut Lab) -> PathBuf {
     new
 }
 
+/// Runs the upgrade to its end from the machine `at`, and checks that all machines run `new`.
 fn finish(lab: &Lab, at: usize, new: PathBuf) {
     Advice::of_command(&lab.machines[at], &command(&new, "")).says("3 of 3 machines");
 

@@ -9,7 +9,7 @@ use crate::support::machines::{KUBECONFIG, Machine};
 use crate::support::{text, wait_for};
 
 /// The application's claim begins on the node `NODE`. With a StatefulSet, a claim that is missing
-/// for a moment is replaced by an empty one.
+/// for a moment is replaced by an empty claim.
 const APPLICATION: &str = "---
 {apiVersion: v1, kind: Namespace, metadata: {name: cargo}}
 ---
@@ -32,7 +32,7 @@ spec:
       containers:
       - {name: c, image: busybox, imagePullPolicy: Never, command: [sleep, '100000'], volumeMounts: [{name: data, mountPath: /data}]}
 ";
-/// Many files, so that the copy takes long enough to be interrupted.
+/// Writes many files, so that the copy takes long enough to be interrupted.
 const FILL: &str = "cd /data && head -c 8000000 /dev/urandom > large && \
                     for n in $(seq 3000); do echo $n > f$n; done";
 const SUM: &str = "cd /data && cat * | md5sum";
@@ -78,31 +78,38 @@ pub fn move_away(lab: &mut Lab, at: usize, power: Power) {
     let node = lab.machines[third].kubectl("-n cargo get pod db-0 -o jsonpath={.spec.nodeName}");
     assert_eq!(node, NAMES[target]);
 
+    await_single_copy(lab, third);
+    remove(&lab.machines[third]);
+}
+
+/// Waits until only one machine has the claim's volume, apart from kept copies. The machine `at` runs
+/// kubectl.
+fn await_single_copy(lab: &Lab, at: usize) {
     let volume =
-        lab.machines[third].kubectl("-n cargo get pvc data-db-0 -o jsonpath={.spec.volumeName}");
+        lab.machines[at].kubectl("-n cargo get pvc data-db-0 -o jsonpath={.spec.volumeName}");
+    let list = |machine: &Machine| machine.succeed(&format!("ls {DATA_DIR}/node-agent/volumes"));
+    let is_copy = |name: &&str| {
+        name.starts_with(&volume) && !name.contains(".kept-") && !name.ends_with(".claim")
+    };
+
     wait_for("one copy to be left", TIMEOUT, || {
-        let list =
-            |machine: &Machine| machine.succeed(&format!("ls {DATA_DIR}/node-agent/volumes"));
         let names: String = lab.machines.iter().map(list).collect();
-        let is_copy = |name: &&str| {
-            name.starts_with(&volume) && !name.contains(".kept-") && !name.ends_with(".claim")
-        };
         (names.lines().filter(is_copy).count() == 1).then_some(())
     });
-    remove(&lab.machines[third]);
 }
 
 pub fn undo(lab: &mut Lab, at: usize, power: Power) {
     let [other, _] = others(at);
     let sum = create(lab, at);
-    // They are restored before the claim, so their number decides which step an interruption meets.
+    // ConfigMaps are restored before the claim, so their number decides which step an interruption
+    // meets.
     for number in 0..lab.random.random_range(1..CONFIG_MAPS_MAX) {
         lab.machines[other].kubectl(&format!("-n cargo create configmap c{number}"));
     }
     lab.machines[other].kubectl("delete namespace cargo");
 
     if power == Power::Fails {
-        // Either the volume's machine, or the one whose server carries out the undo.
+        // The victim has the volume, or its server carries out the undo.
         let victim = if lab.coin() { at } else { other };
         let log = format!("undo-{}", lab.random.random::<u32>());
         lab.machines[other].spawn("undo", &format!("{{ {UNDO} >{log}; }}"));
@@ -124,7 +131,7 @@ pub fn undo(lab: &mut Lab, at: usize, power: Power) {
     remove(&lab.machines[other]);
 }
 
-/// Returns the sum of the volume's files.
+/// Starts the application on the machine `at`, and returns the sum of the volume's files.
 fn create(lab: &Lab, at: usize) -> String {
     let machine = &lab.machines[at];
     machine.apply(&APPLICATION.replace("NODE", NAMES[at]));
@@ -139,7 +146,7 @@ fn remove(machine: &Machine) {
     });
 }
 
-/// Waits until the pod runs.
+/// Runs `script` in the application's pod, as soon as the pod runs.
 #[track_caller]
 fn in_pod(machine: &Machine, script: &str) -> String {
     let line = format!(

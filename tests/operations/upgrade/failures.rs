@@ -71,7 +71,7 @@ fn a_machine_returns_to_the_old_program_by_itself() {
     assert_says(&printed, "It runs the old program again");
     assert_says(&first.succeed("kontiki backup list"), "manual");
 
-    // The command is gone while this one hangs.
+    // The command is killed while the new program hangs.
     let hanging = script(
         site.dir().join("hanging"),
         "",
@@ -117,7 +117,7 @@ fn a_program_that_never_serves_is_given_up_with_the_reason() {
     let [first] = &site.machines;
     first.create_cluster("");
 
-    // It ignores the guard's signal too, so it has to be killed.
+    // The program ignores the guard's signal too, so it has to be killed.
     let stuck = script(
         site.dir().join("stuck"),
         "",

@@ -9,8 +9,13 @@ use super::{Site, assert_says, command, programs, refusal};
 use crate::support::machines::Machine;
 use crate::support::{KONTIKI, succeed};
 
-/// Returns the package, and the program in it.
-fn build(machine: &Machine, dir: &Path, version: &str) -> (PathBuf, PathBuf) {
+struct Package {
+    file: PathBuf,
+    /// A copy of the program that the package contains.
+    program: PathBuf,
+}
+
+fn build(machine: &Machine, dir: &Path, version: &str) -> Package {
     let tree = dir.join(version);
     let program = tree.join(machine.program().strip_prefix("/").unwrap());
     programs::rebuild(KONTIKI.as_ref(), &program, version);
@@ -22,25 +27,25 @@ fn build(machine: &Machine, dir: &Path, version: &str) -> (PathBuf, PathBuf) {
     fs::create_dir(tree.join("DEBIAN")).unwrap();
     fs::write(tree.join("DEBIAN/control"), control).unwrap();
 
-    let package = tree.with_added_extension("deb");
+    let file = tree.with_added_extension("deb");
     succeed(
         Command::new("dpkg-deb")
             .args(["--build", "-Znone"])
-            .args([&tree, &package]),
+            .args([&tree, &file]),
     );
-    programs::write_checksum(&package);
-    (package, program)
+    programs::write_checksum(&file);
+    Package { file, program }
 }
 
 #[test]
 fn a_program_that_dpkg_owns_is_changed_only_through_dpkg() {
     let site = Site::boot(["first"]);
     let [first] = &site.machines;
-    let (old, _) = build(first, site.dir(), "1");
-    let (new, program) = build(first, site.dir(), "2");
+    let old = build(first, site.dir(), "1");
+    let new = build(first, site.dir(), "2");
     first.succeed(&format!(
         "mkdir -p /var/lib/dpkg && dpkg --install {}",
-        old.display()
+        old.file.display()
     ));
     first.create_cluster("");
 
@@ -50,8 +55,8 @@ fn a_program_that_dpkg_owns_is_changed_only_through_dpkg() {
         "dpkg owns its program",
     );
 
-    first.succeed(&command(&new, ""));
-    programs::assert_runs(first, &["server"], &program);
+    first.succeed(&command(&new.file, ""));
+    programs::assert_runs(first, &["server"], &new.program);
     let status = first.succeed("dpkg-query --show --showformat '${Version} ${Status}' kontiki");
     assert_eq!(status, "2 install ok installed");
 }

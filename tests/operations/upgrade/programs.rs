@@ -9,7 +9,7 @@ use std::process::Command;
 use crate::support::machines::Machine;
 use crate::support::{KONTIKI, succeed};
 
-/// Gives the machine a file of its own, since an upgrade would replace the tests' shared one.
+/// Gives the machine a program file of its own, since an upgrade would replace the tests' shared file.
 pub fn make_private(machine: &Machine) {
     let shared = machine.program();
     let private = machine
@@ -43,7 +43,7 @@ pub fn write_checksum(file: &Path) {
     fs::write(file.with_added_extension("sha256"), checksum.stdout).unwrap();
 }
 
-/// A release that describes itself through the sed script `edit`, and otherwise runs `body`.
+/// Writes a release that describes itself through the sed script `edit`, and otherwise runs `body`.
 pub fn script(file: PathBuf, edit: &str, body: &str) -> PathBuf {
     let describe = format!("'{KONTIKI}' upgrade-helper | sed '{edit}'");
     let text =
@@ -69,7 +69,8 @@ pub fn executable(machine: &Machine, name: &str) -> PathBuf {
     crate::support::text(&output.stdout).trim().into()
 }
 
-/// The machine has `program` installed, its commands run it, and nothing else is left.
+/// Checks that the machine has `program` installed, that its commands `names` run it, and that the
+/// upgrade has left nothing else.
 #[track_caller]
 pub fn assert_runs(machine: &Machine, names: &[&str], program: &Path) {
     succeed(Command::new("cmp").arg(program).arg(machine.program()));

@@ -1,5 +1,6 @@
 //! Upgrades that succeed.
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::programs::{self, assert_runs};
@@ -9,6 +10,31 @@ use crate::support::images::busybox_image;
 use crate::support::machines::{KUBECONFIG, Machine};
 use crate::support::{KONTIKI, succeed, wait_for};
 
+const UNIT: &str = "lib/systemd/system/kontiki.service";
+
+fn write_file(file: &Path, text: &str) {
+    std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+    std::fs::write(file, text).unwrap();
+}
+
+/// Adds a release's other files to the program in `dir/release`, and returns the tarball of all.
+fn pack_release(dir: &Path) -> PathBuf {
+    let release = dir.join("release");
+    write_file(
+        &release.join("install.sh"),
+        include_str!("../../../install.sh"),
+    );
+    write_file(&release.join(UNIT), "new unit");
+    write_file(&release.join("share/kontiki/rules"), "");
+
+    let tarball = dir.join("release.tar.gz");
+    let mut tar = Command::new("tar");
+    tar.current_dir(dir).args(["-I", "gzip -1", "-cf"]);
+    succeed(tar.arg(&tarball).arg("release"));
+    tarball
+}
+
+/// Waits until the machine's command `name` runs the staged program.
 fn await_trial(machine: &Machine, name: &str) {
     let staged = programs::staging_dir(machine).join("kontiki");
     wait_for("the trial", 3 * TIMEOUT, || {
@@ -71,29 +97,12 @@ fn a_tarball_from_a_url_goes_through_machines_of_every_kind_and_reaches_the_lead
 
     let new = site.dir().join("release/bin/kontiki");
     programs::rebuild(KONTIKI.as_ref(), &new, "new");
-    let unit = "lib/systemd/system/kontiki.service";
+    let tarball = pack_release(site.dir());
+
+    // `install.sh` has installed the worker's program.
     let prefix = worker.home().join("usr");
-    for (file, text) in [
-        (
-            site.dir().join("release/install.sh"),
-            include_str!("../../../install.sh"),
-        ),
-        (site.dir().join("release").join(unit), "new unit"),
-        (site.dir().join("release/share/kontiki/rules"), ""),
-        // `install.sh` has installed the worker's program.
-        (prefix.join("share/kontiki/installed-files"), "bin/kontiki"),
-    ] {
-        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-        std::fs::write(file, text).unwrap();
-    }
-    let tarball = site.dir().join("release.tar.gz");
-    let mut tar = Command::new("tar");
-    succeed(
-        tar.current_dir(site.dir())
-            .args(["-I", "gzip -1", "-cf"])
-            .arg(&tarball)
-            .arg("release"),
-    );
+    write_file(&prefix.join("share/kontiki/installed-files"), "bin/kontiki");
+
     second.succeed(&format!(
         "busybox httpd -p 127.0.0.1:8000 -h {}",
         site.dir().display()
@@ -121,7 +130,7 @@ fn a_tarball_from_a_url_goes_through_machines_of_every_kind_and_reaches_the_lead
     assert_runs(third, &["server", "agent"], &new);
     assert_runs(worker, &["agent"], &new);
     assert_eq!(
-        std::fs::read_to_string(prefix.join(unit)).unwrap(),
+        std::fs::read_to_string(prefix.join(UNIT)).unwrap(),
         "new unit"
     );
     assert_runs(spared, &["agent"], KONTIKI.as_ref());
