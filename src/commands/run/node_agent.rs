@@ -50,6 +50,9 @@ const LOG_DIR: &str = "/var/log";
 const KUBELET_DIR: &str = "/var/lib/kubelet";
 const CGROUP_PARENT: &str = "kontiki";
 const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a thread of the blocking pool waits for work. Idle threads take turns, so with tokio's
+/// ten seconds, the agent's polls of directories would keep some twenty threads alive after a burst.
+const BLOCKING_THREAD_IDLE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -267,6 +270,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
+        .thread_keep_alive(BLOCKING_THREAD_IDLE_MAX)
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;
