@@ -8,7 +8,7 @@ mod facts;
 use std::fmt;
 use std::path::Path;
 
-use self::facts::{Facts, Firewall, SELINUX_WAIVER, SeLinux};
+use self::facts::{Facts, Firewall, MissingModules, Port, SELINUX_WAIVER, SeLinux};
 use crate::io::machine::kernel_version;
 use crate::runtime::network::tunnels::{VXLAN_PORT, WIREGUARD_PORT};
 
@@ -51,7 +51,7 @@ pub fn examine(data_dir: &Path, bridge: &str) -> Report {
 /// [`examine`] for a machine on which Kontiki may have its ports already.
 pub fn examine_running(data_dir: &Path, bridge: &str, is_own_port: &dyn Fn(u16) -> bool) -> Report {
     let mut facts = Facts::read(data_dir).with_probes(bridge);
-    facts.taken_ports.retain(|(port, ..)| !is_own_port(*port));
+    facts.taken_ports.retain(|port| !is_own_port(port.number));
     judge(&facts)
 }
 
@@ -125,11 +125,12 @@ fn kernel(facts: &Facts) -> Vec<Finding> {
         ))
     });
 
-    let missing = facts.missing_modules.iter().map(|(modules, why)| {
+    let missing = facts.missing_modules.iter().map(|missing| {
+        let MissingModules { names, why } = missing;
         let text =
-            format!("{why}. Install the kernel's extra modules, and run: modprobe --all {modules}");
+            format!("{why}. Install the kernel's extra modules, and run: modprobe --all {names}");
         // Only nodes behind a router need the tunnel.
-        if *modules == "vxlan" {
+        if *names == "vxlan" {
             warning(text)
         } else {
             error(text)
@@ -156,9 +157,9 @@ fn controller(name: &str) -> Finding {
     ))
 }
 
-fn port(&(port, user, flag): &(u16, &str, &str)) -> Finding {
+fn port(Port { number, user, flag }: &Port) -> Finding {
     warning(format!(
-        "TCP port {port} is in use, but {user} needs it. Unless Kontiki has it, stop its program or set {flag}"
+        "TCP port {number} is in use, but {user} needs it. Unless Kontiki has it, stop its program or set {flag}"
     ))
 }
 
@@ -224,9 +225,12 @@ mod tests {
 
         let bad = Facts {
             kernel_release: "5.15.0-91".to_owned(),
-            missing_modules: vec![("veth", "pods get no interface".to_owned())],
+            missing_modules: vec![MissingModules {
+                names: "veth",
+                why: "pods get no interface".to_owned(),
+            }],
             missing_controllers: vec!["memory"],
-            taken_ports: vec![(80, "the Ingress proxy", "--ingress-http-address")],
+            taken_ports: vec![Port::new(80, "the Ingress proxy", "--ingress-http-address")],
             closed_firewall: Some(Firewall::Ufw),
             data_dir: "/data".into(),
             file_system: Some("NFS"),

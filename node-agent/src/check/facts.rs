@@ -22,17 +22,46 @@ use crate::runtime::network::netlink::Tunnel;
 use crate::runtime::network::tunnels::VXLAN_PORT;
 use crate::runtime::{Netlink, is_clock_synchronised, unshare_network_of_thread};
 
-/// Each with who needs it, and the flag that changes it.
-const PORTS: [(u16, &str, &str); 6] = [
-    (6443, "the API server", "--api-listen"),
-    (2379, "the store", "--listen-client-urls"),
-    (2380, "the store", "--listen-peer-urls"),
-    (10250, "the node agent", "--listen"),
-    (80, "the Ingress proxy", "--ingress-http-address"),
-    (443, "the Ingress proxy", "--ingress-https-address"),
+/// A port on which Kontiki listens by default.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Port {
+    pub number: u16,
+    /// The part that listens, as a message names it.
+    pub user: &'static str,
+    /// The flag that chooses another port.
+    pub flag: &'static str,
+}
+
+impl Port {
+    pub(super) const fn new(number: u16, user: &'static str, flag: &'static str) -> Self {
+        Self { number, user, flag }
+    }
+
+    fn is_taken(&self) -> bool {
+        TcpListener::bind((Ipv4Addr::UNSPECIFIED, self.number))
+            .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+    }
+}
+
+const PORTS: [Port; 6] = [
+    Port::new(6443, "the API server", "--api-listen"),
+    Port::new(2379, "the store", "--listen-client-urls"),
+    Port::new(2380, "the store", "--listen-peer-urls"),
+    Port::new(10250, "the node agent", "--listen"),
+    Port::new(80, "the Ingress proxy", "--ingress-http-address"),
+    Port::new(443, "the Ingress proxy", "--ingress-https-address"),
 ];
 
-/// Unfit for a data directory, by their numbers in linux/magic.h.
+/// A kernel feature that was tried, and has failed.
+#[derive(Debug)]
+pub(super) struct MissingModules {
+    /// The modules that provide the feature, as arguments of `modprobe --all`.
+    pub names: &'static str,
+    /// What does not work, and the kernel's error.
+    pub why: String,
+}
+
+/// File systems that are unfit for a data directory, by their numbers in linux/magic.h.
 const FILE_SYSTEMS: [(u32, &str); 6] = [
     (0x0102_1994, "tmpfs"),
     (0x794c_7630, "overlayfs"),
@@ -49,7 +78,7 @@ pub(super) enum Firewall {
     Other,
 }
 
-/// A file and not a flag, so that it also holds for `kontiki check` and `kontiki dev`.
+/// The waiver is a file and not a flag, so that it also holds for `kontiki check` and `kontiki dev`.
 pub(super) const SELINUX_WAIVER: &str = "etc/kontiki/ignore-selinux";
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -66,8 +95,8 @@ impl SeLinux {
         Self::below(Path::new("/"), data_dir, id_map::is_rootless())
     }
 
-    /// A rootless agent needs no waiver: its pods can do no more than their user. Nor does one
-    /// that has run before, because an upgrade must not take its node away.
+    /// A rootless agent needs no waiver: its pods can do no more than their user. Nor does an
+    /// agent that has run before, because an upgrade must not take its node away.
     pub(super) fn below(root: &Path, data_dir: &Path, is_rootless: bool) -> Self {
         let has_run = data_dir.join("pods").exists();
 
@@ -86,15 +115,14 @@ pub(super) struct Facts {
     pub is_root: bool,
     pub kernel_release: String,
     pub selinux: SeLinux,
-    /// The name of each missing module, and what has failed.
-    pub missing_modules: Vec<(&'static str, String)>,
+    pub missing_modules: Vec<MissingModules>,
     pub missing_controllers: Vec<&'static str>,
-    pub taken_ports: Vec<(u16, &'static str, &'static str)>,
+    pub taken_ports: Vec<Port>,
     pub obstacle: Option<String>,
-    /// One that blocks incoming connections by default, and has no rule for the agent's port.
+    /// A firewall that blocks incoming connections by default, and has no rule for the agent's port.
     pub closed_firewall: Option<Firewall>,
     pub data_dir: PathBuf,
-    /// `None` if it is fit.
+    /// The data directory's file system, if it is unfit.
     pub file_system: Option<&'static str>,
     pub is_clock_synchronised: bool,
 }
@@ -131,14 +159,7 @@ impl Facts {
 
     /// Adds what a starting agent or server finds out by itself.
     pub(super) fn with_probes(mut self, bridge: &str) -> Self {
-        let is_taken = |port| {
-            TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))
-                .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
-        };
-        self.taken_ports = PORTS
-            .into_iter()
-            .filter(|(port, ..)| is_taken(*port))
-            .collect();
+        self.taken_ports = PORTS.into_iter().filter(Port::is_taken).collect();
 
         if self.is_root {
             let mut chains = base_chains().unwrap_or_default();
@@ -189,44 +210,48 @@ fn closed_firewall(chains: &[BaseChain]) -> Option<Firewall> {
     })
 }
 
-/// Moves the thread into a network namespace that ends with it.
-fn missing_modules() -> Vec<(&'static str, String)> {
-    const BRIDGE: &str = "probe";
-    let overlay = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)
-        .map(drop)
-        .map_err(io::Error::from);
-    let mut probes = vec![("overlay", "containers get no root file system", overlay)];
+/// Tries the kernel features that pods need. Moves the thread into a network namespace that ends
+/// with the thread.
+fn missing_modules() -> Vec<MissingModules> {
+    let mut missing = Vec::new();
+    let mut probe = |names, effect: &str, result: io::Result<()>| {
+        if let Err(error) = result {
+            let why = format!("{effect}: {error}");
+            missing.push(MissingModules { names, why });
+        }
+    };
+
+    let overlay = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC);
+    let overlay = overlay.map(drop).map_err(io::Error::from);
+    probe("overlay", "containers get no root file system", overlay);
 
     match unshare_network_of_thread().and_then(|()| Netlink::open()) {
         Ok(mut netlink) => {
-            let veth = |netlink: &mut Netlink| {
-                netlink.create_bridge(BRIDGE, [2, 0, 0, 0, 0, 1])?;
-                let namespace = std::fs::File::open("/proc/thread-self/ns/net")?;
-                let bridge = netlink.index(BRIDGE)?.unwrap_or_default();
-                netlink.create_veth("node", bridge, "pod", namespace.as_fd())
-            };
-            probes.push(("bridge veth", "pods get no interface", veth(&mut netlink)));
+            let veth = connect_veth(&mut netlink);
+            probe("bridge veth", "pods get no interface", veth);
 
-            let rules = ServiceRules::new(BRIDGE, &[Family::V4]).replace(&[]);
-            probes.push((
-                "nf_tables nft_chain_nat nft_masq nft_fib_ipv4 nft_reject_ipv4",
-                "Services do not work",
-                rules,
-            ));
+            let rules = ServiceRules::new(PROBE_BRIDGE, &[Family::V4]).replace(&[]);
+            let nat = "nf_tables nft_chain_nat nft_masq nft_fib_ipv4 nft_reject_ipv4";
+            probe(nat, "Services do not work", rules);
 
             let tunnel =
                 netlink.create_vxlan("tunnel", Tunnel::to(Network::LOOPBACK), None, VXLAN_PORT);
-            probes.push(("vxlan", "pods behind a router cannot be reached", tunnel));
+            probe("vxlan", "pods behind a router cannot be reached", tunnel);
         }
-        Err(error) => probes.push((
-            "bridge veth",
-            "network namespaces cannot be created",
-            Err(error),
-        )),
+        Err(error) => {
+            let effect = "network namespaces cannot be created";
+            probe("bridge veth", effect, Err(error));
+        }
     }
+    missing
+}
 
-    let failure = |(modules, effect, result): (_, &str, io::Result<()>)| {
-        Some((modules, format!("{effect}: {}", result.err()?)))
-    };
-    probes.into_iter().filter_map(failure).collect()
+const PROBE_BRIDGE: &str = "probe";
+
+/// Creates a bridge, and connects a veth to it as for a pod.
+fn connect_veth(netlink: &mut Netlink) -> io::Result<()> {
+    netlink.create_bridge(PROBE_BRIDGE, [2, 0, 0, 0, 0, 1])?;
+    let namespace = std::fs::File::open("/proc/thread-self/ns/net")?;
+    let bridge = netlink.index(PROBE_BRIDGE)?.unwrap_or_default();
+    netlink.create_veth("node", bridge, "pod", namespace.as_fd())
 }
