@@ -57,14 +57,14 @@ pub struct EngineOptions {
     pub write_buffer_bytes: usize,
 }
 
-/// See the methods of [`Engine`].
+/// What an [`Engine`] needs of a database. The methods of the same names state the contracts.
 trait Database: Send + Sync {
     fn write(&self, batch: &Batch) -> io::Result<()>;
     fn may_stall(&self) -> bool;
     fn flush(&self) -> io::Result<()>;
     fn checkpoint(&self, dir: &Path) -> io::Result<()>;
     fn get(&self, family: Family, key: &[u8]) -> io::Result<Option<Bytes>>;
-    /// `None` if any of them is missing.
+    /// Reads the records of `stamps`, in their order. Returns `None` if any record is missing.
     fn get_records(&self, stamps: &[Stamp]) -> io::Result<Option<Vec<Bytes>>>;
     fn scan(
         &self,
@@ -76,6 +76,7 @@ trait Database: Send + Sync {
     fn unflushed_bytes(&self) -> u64;
 }
 
+/// An open database. Any thread may read it.
 pub struct Engine {
     db: Box<dyn Database>,
     /// Declared after `db`, so that the files are closed before they are removed.
@@ -98,6 +99,8 @@ impl Drop for Files {
 }
 
 impl Engine {
+    /// Opens the database in `path`, or creates an empty one.
+    ///
     /// # Errors
     /// When the database cannot be opened.
     pub fn open(path: &Path, options: EngineOptions) -> io::Result<Self> {
@@ -179,6 +182,8 @@ impl Engine {
         self.db.checkpoint(dir)
     }
 
+    /// Reads the latest value of `key`, whether or not it is flushed.
+    ///
     /// # Errors
     /// When an I/O error occurs.
     pub fn get(&self, family: Family, key: &[u8]) -> io::Result<Option<Bytes>> {
@@ -217,18 +222,19 @@ impl Engine {
         self.abort("read", error)
     }
 
-    /// A write also reports damage, which a background compaction has come across.
+    /// Ends the process, after marking a damaged database for a rebuild. A write can report damage
+    /// too, if a background compaction has come across it.
     fn abort(&self, access: &str, error: &io::Error) -> ! {
-        let remedy = match (error.kind(), self.files.path.parent()) {
-            (io::ErrorKind::InvalidData, Some(dir)) => {
-                match mark_damaged(dir, &error.to_string()) {
-                    Ok(()) => "the next start rebuilds it from the other members".to_owned(),
-                    Err(error) => {
-                        format!("and cannot be marked as damaged for the next start: {error}")
-                    }
-                }
-            }
-            _ => "aborting the process".to_owned(),
+        let is_damaged = error.kind() == io::ErrorKind::InvalidData;
+        let marked = match self.files.path.parent() {
+            Some(dir) if is_damaged => Some(mark_damaged(dir, &error.to_string())),
+            _ => None,
+        };
+
+        let remedy = match marked {
+            Some(Ok(())) => "the next start rebuilds it from the other members".to_owned(),
+            Some(Err(why)) => format!("and cannot be marked as damaged for the next start: {why}"),
+            None => "aborting the process".to_owned(),
         };
         crate::io::abort(&format!(
             "the state database cannot be {access}: {error}; {remedy}"
