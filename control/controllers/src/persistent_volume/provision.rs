@@ -12,7 +12,7 @@ use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
 use kontiki_informers::{object, volumes};
 use kontiki_rules::annotations::ENFORCE_SIZE;
-use kontiki_rules::local_volumes::{KEEP_DELETED, forbids_keeping};
+use kontiki_rules::local_volumes::{HOSTNAME, KEEP_DELETED, forbids_keeping};
 use serde_json::{Value, json};
 
 use super::volume::DELETION_FINALIZER;
@@ -36,7 +36,6 @@ const PROVISIONER: [&str; 2] = [
     "volume.kubernetes.io/storage-provisioner",
     "volume.beta.kubernetes.io/storage-provisioner",
 ];
-const HOSTNAME: &str = "kubernetes.io/hostname";
 
 pub(crate) fn plan(
     cluster: &Cluster,
