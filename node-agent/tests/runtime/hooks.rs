@@ -25,6 +25,8 @@ bundle=$(field bundle "$state")
 config=$bundle/config.json
 root=$(busybox sed 's/.*"root":{[^}]*"path":"\([^"]*\)".*/\1/' $config)
 case $root in /*) ;; *) root=$bundle/$root ;; esac
+# Hooks run as root on this machine, so a wrong path must never reach their deeds.
+busybox grep -qs '^web:x:33:33:web:' "$root/etc/passwd" || { echo "not the test's image" >&2; exit 1; }
 {
   echo "hook $1, called $0, with $# arguments: $3"
   echo "status: $(field status "$state")"
@@ -35,30 +37,30 @@ case $root in /*) ;; *) root=$bundle/$root ;; esac
   echo "user: $(busybox id -u):$(busybox id -g)"
   echo "directory: $(pwd -P | busybox sed "s|^$bundle|BUNDLE|")"
   echo "hostname: $(busybox hostname | busybox sed 's/^[a-z0-9-]*-host$/POD/')"
-  echo "root:" $(busybox ls $root)
-  [ $0 = createContainer ] && (cd $root && echo "mounts:" dev/nul* dev/pts/*)
-  echo "left by others:" $(busybox ls $root/tmp)
+  echo "root:" $(busybox ls "$root")
+  [ $0 = createContainer ] && (cd "$root" && echo "mounts:" dev/nul* dev/pts/*)
+  echo "left by others:" $(busybox ls "$root/tmp")
 } >>$2
 "#;
 
 /// What a hook does to the container after it has looked. `$1` is the hook's name.
 const DEEDS: [&str; 9] = [
     "true",
-    "echo $1 >$root/tmp/$1",
-    "busybox mkdir -m 710 $root/tmp/$1",
-    "busybox ln -s /etc/passwd $root/tmp/$1",
-    "busybox touch $root/tmp/$1; busybox chown 33:40 $root/tmp/$1",
-    "busybox rm -f $root/etc/group",
+    r#"echo $1 >"$root/tmp/$1""#,
+    r#"busybox mkdir -m 710 "$root/tmp/$1""#,
+    r#"busybox ln -s /etc/passwd "$root/tmp/$1""#,
+    r#"busybox touch "$root/tmp/$1"; busybox chown 33:40 "$root/tmp/$1""#,
+    r#"busybox rm -f "$root/etc/group""#,
     "echo to stdout; echo to stderr >&2",
     "echo the hook refuses >&2; exit 3",
-    "busybox mknod -m 666 $root/tmp/$1 c 1 3",
+    r#"busybox mknod -m 666 "$root/tmp/$1" c 1 3"#,
 ];
 
 /// These need the container's mounts, which runc shows only to `createContainer` hooks.
 const DEEDS_WITH_MOUNTS: [&str; 3] = [
-    "busybox mkdir $root/tmp/$1; busybox mount -t tmpfs -o size=1m hook $root/tmp/$1",
-    "busybox touch $root/tmp/$1; busybox mount --bind $root/etc/passwd $root/tmp/$1",
-    "busybox ln -s null $root/dev/$1",
+    r#"busybox mkdir "$root/tmp/$1"; busybox mount -t tmpfs -o size=1m hook "$root/tmp/$1""#,
+    r#"busybox touch "$root/tmp/$1"; busybox mount --bind "$root/etc/passwd" "$root/tmp/$1""#,
+    r#"busybox ln -s null "$root/dev/$1""#,
 ];
 
 const REPORT: &str =
