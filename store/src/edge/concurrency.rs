@@ -1,15 +1,14 @@
-//! Shared by locks and elections: keys under a prefix, each tied to a lease, and the wait for
-//! earlier ones.
+//! Shared by locks and elections: the requests with which they keep their [`queue`].
 //!
-//! The algorithm is that of etcd's client library, so locks taken here and by clients exclude each
-//! other. Every step is an ordinary request from the same caller, subject to the same checks.
+//! Every step is an ordinary request from the same caller, subject to the same checks.
+
+pub(super) mod queue;
 
 use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_server::Kv;
 use kontiki_api::etcdserverpb::lease_server::Lease;
-use kontiki_api::mvccpb::event::EventType;
-use kontiki_api::mvccpb::{Event, KeyValue};
+use kontiki_api::mvccpb::Event;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request;
@@ -18,7 +17,6 @@ use tonic::Status;
 use super::Edge;
 use super::access::Sender;
 use crate::error::StoreError;
-use crate::io::task::spawn;
 use crate::limits::SESSION_TTL_S;
 use crate::watch::{WatchStream, WatchStreamOptions};
 
@@ -84,48 +82,6 @@ impl Session {
             .await?
             .into_inner()
             .id)
-    }
-
-    /// Waits until `key`, which was created at `revision`, is the oldest under `prefix`. Returns the
-    /// header of the read that has found it so, or `None` if the key has gone meanwhile.
-    pub(super) async fn await_turn(
-        &self,
-        prefix: &Bytes,
-        key: &Bytes,
-        revision: i64,
-    ) -> Result<Option<pb::ResponseHeader>, Status> {
-        self.await_predecessors(prefix, revision - 1).await?;
-
-        let request = pb::RangeRequest {
-            key: key.clone(),
-            ..Default::default()
-        };
-        let found = self.range(request).await?;
-
-        // A key of the same name that was created later has its own place in the queue.
-        let is_queued = found.kvs.iter().any(|kv| kv.create_revision == revision);
-        let has_won = is_queued || planted!(WinnerWithoutKey);
-        Ok(found.header.filter(|_| has_won))
-    }
-
-    /// Waits until no key under `prefix` remains that was created at or before revision `newest`.
-    async fn await_predecessors(&self, prefix: &Bytes, newest: i64) -> Result<(), Status> {
-        loop {
-            // Each waiter watches only the one before it, so that a release wakes one and not all.
-            let last = pb::RangeRequest {
-                max_create_revision: newest,
-                sort_order: SortOrder::Descend.into(),
-                ..by_creation(prefix)
-            };
-            let found = self.range(last).await?;
-            let Some(before) = found.kvs.into_iter().next() else {
-                return Ok(());
-            };
-
-            let revision = found.header.map_or(0, |header| header.revision);
-            let mut events = self.watch(before.key, Bytes::new(), revision + 1);
-            while events.next().await?.r#type() != EventType::Delete {}
-        }
     }
 
     pub(super) fn header(&self, revision: i64) -> pb::ResponseHeader {
@@ -224,13 +180,6 @@ pub(super) fn if_created_at(
     }
 }
 
-pub(super) fn get(key: &Bytes) -> Request {
-    Request::RequestRange(pb::RangeRequest {
-        key: key.clone(),
-        ..Default::default()
-    })
-}
-
 pub(super) fn put(key: &Bytes, value: Bytes, lease: i64) -> Request {
     Request::RequestPut(pb::PutRequest {
         key: key.clone(),
@@ -247,21 +196,6 @@ pub(super) fn delete(key: &Bytes) -> Request {
     })
 }
 
-/// The key-values returned by the `n`th operation, a range.
-pub(super) fn ranged(answer: &pb::TxnResponse, n: usize) -> &[KeyValue] {
-    match answer.responses.get(n).and_then(|op| op.response.as_ref()) {
-        Some(pb::response_op::Response::ResponseRange(range)) => &range.kvs,
-        _ => &[],
-    }
-}
-
-/// A waiter's key: the prefix and its lease in hexadecimal.
-pub(super) fn key_of(prefix: &Bytes, lease: i64) -> Bytes {
-    [&prefix[..], format!("{lease:x}").as_bytes()]
-        .concat()
-        .into()
-}
-
 pub(super) fn prefix_of(name: &Bytes) -> Bytes {
     [&name[..], b"/"].concat().into()
 }
@@ -271,40 +205,4 @@ fn prefix_end(prefix: &Bytes) -> Bytes {
     let mut end = prefix.to_vec();
     *end.last_mut().expect("a prefix ends in a slash") += 1;
     end.into()
-}
-
-/// Deletes a waiter's key when its call is cancelled; otherwise it would block later waiters.
-pub(super) struct Withdraw {
-    session: Session,
-    deletion: Option<pb::TxnRequest>,
-}
-
-impl Withdraw {
-    /// Spares a key of the same name that was created after `revision`, by a later call.
-    pub(super) fn new(session: &Session, key: &Bytes, revision: i64) -> Self {
-        Self {
-            session: session.clone(),
-            deletion: Some(if_created_at(key, revision, vec![delete(key)], vec![])),
-        }
-    }
-
-    /// Keeps the key, because the wait has succeeded.
-    pub(super) fn keep(mut self) {
-        self.deletion = None;
-    }
-}
-
-impl Drop for Withdraw {
-    fn drop(&mut self) {
-        let Some(deletion) = self.deletion.take() else {
-            return;
-        };
-        let session = self.session.clone();
-        // The cancelled call cannot await the deletion.
-        spawn(async move {
-            if let Err(error) = session.txn(deletion).await {
-                tracing::debug!(%error, "cannot delete the key of a cancelled waiter; it expires with its lease");
-            }
-        });
-    }
 }

@@ -19,8 +19,7 @@ use tonic::{Request, Response, Status};
 use super::Edge;
 use super::access::split;
 use super::concurrency::{
-    Events, Session, Withdraw, by_creation, delete, get, if_created_at, key_of, prefix_of, put,
-    ranged,
+    Events, Session, by_creation, delete, if_created_at, prefix_of, put, queue,
 };
 
 type Leaders = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
@@ -43,50 +42,19 @@ impl Election for Edge {
         let (sender, request) = split(request);
         let session = Session::new(self, sender);
         let lease = session.lease(request.lease).await?;
-        let prefix = prefix_of(&request.name);
-        let key = key_of(&prefix, lease);
-
-        let stand = if_created_at(
-            &key,
-            0,
-            vec![put(&key, request.value.clone(), lease)],
-            vec![get(&key)],
-        );
-        let standing = session.txn(stand).await?;
-
-        // A repeated campaign with the same lease keeps its place in the queue.
-        let earlier = ranged(&standing, 0).first();
-        let rev = match earlier {
-            Some(mine) => mine.create_revision,
-            None => standing.header.map_or(0, |header| header.revision),
-        };
-
-        // A campaign that fails or is cancelled must not leave its key in the queue.
-        let withdraw = Withdraw::new(&session, &key, rev);
-        if earlier.is_some_and(|mine| mine.value != request.value) {
-            let leader = LeaderKey {
-                name: request.name.clone(),
-                key: key.clone(),
-                rev,
-                lease,
-            };
-            proclaim(&session, leader, request.value).await?;
-        }
 
         // etcd tells a candidate whose lease has ended meanwhile that it leads, and the next one too.
-        if session.await_turn(&prefix, &key, rev).await?.is_none() {
-            return Err(not_leader());
-        }
-        withdraw.keep();
+        let turn = queue::acquire(&session, &request.name, lease, Some(request.value)).await?;
+        let turn = turn.ok_or_else(not_leader)?;
 
         let leader = Some(LeaderKey {
             name: request.name,
-            key,
-            rev,
+            key: turn.key,
+            rev: turn.create_revision,
             lease,
         });
         Ok(Response::new(CampaignResponse {
-            header: standing.header,
+            header: turn.claimed,
             leader,
         }))
     }
@@ -97,8 +65,17 @@ impl Election for Edge {
     ) -> Result<Response<ProclaimResponse>, Status> {
         let (sender, request) = split(request);
         let leader = provided(request.leader)?;
-        let header = proclaim(&Session::new(self, sender), leader, request.value).await?;
-        Ok(Response::new(ProclaimResponse { header }))
+
+        let change = vec![put(&leader.key, request.value, leader.lease)];
+        let answer = Session::new(self, sender)
+            .txn(if_created_at(&leader.key, leader.rev, change, vec![]))
+            .await?;
+        if !answer.succeeded {
+            return Err(not_leader());
+        }
+        Ok(Response::new(ProclaimResponse {
+            header: answer.header,
+        }))
     }
 
     async fn leader(
@@ -153,23 +130,6 @@ impl Election for Edge {
         Ok(Response::new(ResignResponse {
             header: answer.header,
         }))
-    }
-}
-
-/// Changes the value of a leader that is still elected.
-async fn proclaim(
-    session: &Session,
-    leader: LeaderKey,
-    value: Bytes,
-) -> Result<Option<pb::ResponseHeader>, Status> {
-    let change = vec![put(&leader.key, value, leader.lease)];
-    let answer = session
-        .txn(if_created_at(&leader.key, leader.rev, change, vec![]))
-        .await?;
-    if answer.succeeded {
-        Ok(answer.header)
-    } else {
-        Err(not_leader())
     }
 }
 

@@ -121,8 +121,12 @@ impl Contender {
         };
         let lease = self.lease;
         let acquire = async move |routes| service.acquire(routes, lease).await;
-        let patience = between(TTL, TIMEOUT_MAX);
-        if call(&self.cluster.any(), patience, acquire).await.is_some() {
+        let ask = async |patience| call(&self.cluster.any(), patience, acquire).await.is_some();
+
+        // An impatient client asks again with the same lease, most often on another member.
+        let has_won =
+            (one_in(2) && ask(millis(10, 1500)).await) || ask(between(TTL, TIMEOUT_MAX)).await;
+        if has_won {
             count("locks and elections won");
             self.note(|bid| bid.won = Some(now()));
             sleep(millis(100, 5000)).await;

@@ -1,7 +1,8 @@
-//! Waiters for a lock or an election whose keys go while they wait.
+//! Waiters for a lock or an election whose keys go while they wait, or who ask twice.
 
 use std::rc::Rc;
 
+use futures::future::join;
 use kontiki_api::etcdserverpb as pb;
 use tonic::Status;
 
@@ -81,6 +82,69 @@ fn a_waiter_neither_wins_with_nor_deletes_the_key_of_a_later_call() {
             revoke(&machines[0], NEXT).await;
 
             is_first_refused && does_later_wait && later.await.unwrap().is_ok()
+        });
+    }
+}
+
+#[test]
+fn a_late_withdrawal_spares_the_key_with_which_a_retry_has_won() {
+    for (service, _) in SERVICES {
+        finds(
+            Bug::WithdrawalHitsLaterCall,
+            async move |cluster, machines| {
+                let mut calls = queue(&machines, service).await;
+
+                let links = machines[1].links().concat();
+                let retry = async {
+                    calls[1].abort();
+                    let retry = enqueue(&machines[0], service, WAITER).await;
+                    revoke(&machines[0], HOLDER).await;
+                    retry.await.unwrap().is_ok()
+                };
+                let ((), has_won) = join(cluster.switch.block(&links, 2 * MOMENT), retry).await;
+
+                has_won && timeout(10 * MOMENT, &mut calls[2]).await.is_err()
+            },
+        );
+    }
+}
+
+#[test]
+fn the_withdrawal_of_a_later_call_spares_the_key_with_which_an_earlier_one_has_won() {
+    for (service, _) in SERVICES {
+        finds(
+            Bug::WithdrawalHitsLaterCall,
+            async move |cluster, machines| {
+                let mut calls = queue(&machines, service).await;
+                let later = enqueue(&machines[2], service, WAITER).await;
+
+                let links = machines[2].links().concat();
+                let earlier = async {
+                    later.abort();
+                    revoke(&machines[0], HOLDER).await;
+                    (&mut calls[1]).await.unwrap().is_ok()
+                };
+                let ((), has_won) = join(cluster.switch.block(&links, 2 * MOMENT), earlier).await;
+
+                has_won && timeout(10 * MOMENT, &mut calls[2]).await.is_err()
+            },
+        );
+    }
+}
+
+#[test]
+fn a_waiter_that_has_given_up_twice_blocks_nobody() {
+    for (service, _) in SERVICES {
+        check(async move |_, machines| {
+            let mut calls = queue(&machines, service).await;
+            let retry = enqueue(&machines[0], service, WAITER).await;
+
+            calls[1].abort();
+            retry.abort();
+            sleep(MOMENT / 5).await;
+            revoke(&machines[0], HOLDER).await;
+
+            timeout(MOMENT, &mut calls[2]).await.is_ok()
         });
     }
 }

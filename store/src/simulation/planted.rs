@@ -56,6 +56,7 @@ listed! {
         ExpiryHitsLaterGrant,
         RenewalsTakeTurns,
         WinnerWithoutKey,
+        WithdrawalHitsLaterCall,
     }
 }
 
