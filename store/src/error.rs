@@ -2,6 +2,7 @@
 
 pub mod auth;
 
+use kontiki_api::outcome;
 use tonic::{Code, Status};
 
 use self::auth::AuthError;
@@ -125,5 +126,31 @@ impl StoreError {
 impl From<StoreError> for Status {
     fn from(error: StoreError) -> Self {
         Status::new(error.code(), error.to_string())
+    }
+}
+
+/// A failed write, and what is known of its effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum WriteError {
+    /// The command has changed nothing, and never will: it is not in the log, or apply has refused
+    /// it.
+    NotApplied(StoreError),
+    /// The command may be in the log, so a repeat could apply it twice.
+    Unknown(StoreError),
+}
+
+impl WriteError {
+    pub(crate) fn into_cause(self) -> StoreError {
+        let (Self::NotApplied(cause) | Self::Unknown(cause)) = self;
+        cause
+    }
+}
+
+impl From<WriteError> for Status {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::NotApplied(cause) => outcome::not_applied(cause.into()),
+            WriteError::Unknown(cause) => cause.into(),
+        }
     }
 }

@@ -63,6 +63,7 @@ mod quota;
 mod raft_config;
 mod read_index;
 mod rebuild;
+mod recall;
 mod recovery;
 mod refusal;
 mod removal;

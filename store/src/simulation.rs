@@ -39,6 +39,7 @@ mod operator;
 mod plan;
 mod planted;
 mod progress;
+mod recall_tests;
 mod regrants;
 mod renewals;
 mod round_trip_tests;

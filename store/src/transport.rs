@@ -84,9 +84,11 @@ pub enum Kind {
     SnapshotDigest,
     /// A `KeepAlive` for many leases.
     Renewals,
+    /// Voids the caller's earlier `Propose` calls, unless the leader has admitted them already.
+    Recall,
 }
 
-const KINDS: [Kind; 24] = [
+const KINDS: [Kind; 25] = [
     Kind::Append,
     Kind::Vote,
     Kind::PreVote,
@@ -111,6 +113,7 @@ const KINDS: [Kind; 24] = [
     Kind::Synced,
     Kind::SnapshotDigest,
     Kind::Renewals,
+    Kind::Recall,
 ];
 
 impl Kind {

@@ -3,6 +3,8 @@
 //! Keys and values are [`bytes::Bytes`], so decoding a request slices the receive buffer instead of
 //! copying.
 
+pub mod outcome;
+
 /// The compiled `.proto` files as a `FileDescriptorSet`, from which the JSON gateway translates.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 

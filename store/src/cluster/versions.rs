@@ -11,6 +11,8 @@ use kontiki_data_dir::format;
 pub(crate) const PROTOCOL_SYNCED: u16 = 3;
 /// The first in which one call renews many leases.
 pub(crate) const PROTOCOL_RENEWALS: u16 = 4;
+/// The first in which a follower recalls the proposals of a lost connection.
+pub(crate) const PROTOCOL_RECALL: u16 = 5;
 
 /// What a member announces in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +50,7 @@ impl Versions {
     /// This release, with a new data directory.
     pub const CURRENT: Self = Self {
         protocol_min: 2,
-        protocol_max: PROTOCOL_RENEWALS,
+        protocol_max: PROTOCOL_RECALL,
         format: format::INITIAL,
         format_max: format::NEWEST,
     };

@@ -89,6 +89,11 @@ impl Requests {
         self.state.lock().waiting.len()
     }
 
+    /// The number of the newest proposal.
+    pub(crate) fn newest(&self) -> u64 {
+        self.state.lock().next
+    }
+
     /// Whether this member proposed it.
     pub fn is_mine(&self, origin: Origin) -> bool {
         origin.member == self.member
@@ -115,16 +120,20 @@ impl Requests {
 /// # Errors
 /// When the command does not decode.
 pub fn decode(mut bytes: Bytes) -> Result<(Origin, Caller, Command), DecodeError> {
-    if bytes.len() < HEADER {
-        return Err(DecodeError::Empty);
-    }
+    let origin = origin(&bytes).ok_or(DecodeError::Empty)?;
+    bytes.advance(HEADER);
 
-    let origin = Origin {
-        member: MemberId(bytes.get_u64_le()),
-        number: bytes.get_u64_le(),
-    };
     let caller = Caller::decode(&mut bytes).ok_or(DecodeError::Caller)?;
     Ok((origin, caller, Command::decode(bytes)?))
+}
+
+/// Who has proposed an entry's payload; `None` if it is truncated.
+pub(crate) fn origin(payload: &[u8]) -> Option<Origin> {
+    let mut header = payload.get(..HEADER)?;
+    Some(Origin {
+        member: MemberId(header.get_u64_le()),
+        number: header.get_u64_le(),
+    })
 }
 
 /// What an entry's payload is about, without the cost of decoding it.

@@ -28,7 +28,7 @@ use tower::{Layer as _, Service, ServiceExt};
 use super::surface::KV_PATH;
 use super::{Edge, EdgeConfig};
 use crate::auth::{AuthError, AuthState, Caller};
-use crate::error::StoreError;
+use crate::error::{StoreError, WriteError};
 use crate::member::{GroupCommit, Member};
 use crate::tls::OverTls;
 
@@ -435,7 +435,7 @@ where
 }
 
 fn refusal(error: StoreError) -> http::Response<Body> {
-    Status::from(error).into_http()
+    Status::from(WriteError::NotApplied(error)).into_http()
 }
 
 impl From<AuthError> for Status {

@@ -186,7 +186,7 @@ impl Kv for Edge {
                 Some(group) => group.propose(&self.member, command).boxed().await,
                 None => {
                     let caller = self.caller(&sender).await?;
-                    self.member.propose_as(&caller, command).await
+                    self.member.write(&caller, command).await
                 }
             };
             (response!(reply, Txn), None)

@@ -11,6 +11,7 @@ use tonic::{Response, Status};
 
 use super::offloading::TXN;
 use super::{Edge, EdgeConfig, access};
+use crate::error::WriteError;
 use crate::member::{GroupCommit, Member};
 
 /// The `Txn` of [`embedded_with_group_commit`](super::embedded_with_group_commit), without gRPC.
@@ -30,7 +31,8 @@ pub fn typed_txn(
 
         let answer = async move {
             if edge.member.lacks_data() {
-                edge.member.await_data().await?;
+                let caught_up = edge.member.await_data().await;
+                caught_up.map_err(WriteError::NotApplied)?;
             }
             edge.txn(request).await
         };

@@ -13,14 +13,15 @@ use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Member;
+use super::propose::Proposed;
 use crate::auth::Caller;
-use crate::command::{Command, Reply};
-use crate::error::StoreError;
+use crate::command::Command;
+use crate::error::{StoreError, WriteError};
 use crate::io::task;
 use crate::io::time::timeout;
 use crate::limits::GROUP_COMMIT_DELAY_MAX;
 
-type Proposal = (Command, oneshot::Sender<Reply>);
+type Proposal = (Command, oneshot::Sender<Proposed>);
 
 /// Holds proposals, so that they share a Raft round. Clones are cheap.
 #[derive(Clone, Debug)]
@@ -54,16 +55,18 @@ impl GroupCommit {
         drop(hold);
     }
 
-    /// [`Member::propose_as`] without a permission check.
-    pub(crate) async fn propose(&self, member: &Member, command: Command) -> Reply {
+    /// [`Member::write`] without a permission check.
+    pub(crate) async fn propose(&self, member: &Member, command: Command) -> Proposed {
         let is_alone = member.proposals_pending() == 0 && !self.is_holding();
         if is_alone {
-            return member.propose_as(&Caller::Internal, command).await;
+            return member.write(&Caller::Internal, command).await;
         }
 
         let (answer, reply) = oneshot::channel();
         self.hold(member, (command, answer));
-        reply.await.unwrap_or(Err(StoreError::Stopped))
+        reply
+            .await
+            .unwrap_or(Err(WriteError::Unknown(StoreError::Stopped)))
     }
 
     fn is_holding(&self) -> bool {
@@ -115,7 +118,7 @@ async fn propose_together(
         let member = member.clone();
         task::spawn(async move {
             // The proposer may have given up.
-            let _ = answer.send(member.propose_as(&Caller::Internal, command).await);
+            let _ = answer.send(member.write(&Caller::Internal, command).await);
         });
     }
 }
@@ -142,7 +145,7 @@ mod tests {
         group: &'a GroupCommit,
         member: &'a Member,
         keys: &[&str],
-    ) -> impl Future<Output = Vec<Reply>> + use<'a> {
+    ) -> impl Future<Output = Vec<Proposed>> + use<'a> {
         let mut first = member.propose(put("first", "v")).boxed();
         assert!(poll!(&mut first).is_pending());
 

@@ -7,6 +7,7 @@ use kontiki_api::etcdserverpb as pb;
 use tokio::sync::watch;
 
 use super::parts::Parts;
+use super::propose::Proposed;
 use super::{
     DowngradeRefusal, Leadership, MemberConfig, MemberStatus, Overview, StartError, TimeToLive,
     alarms, quota, start, stop, transfer,
@@ -14,7 +15,7 @@ use super::{
 use crate::auth::Caller;
 use crate::cluster;
 use crate::command::{Command, Reply};
-use crate::error::StoreError;
+use crate::error::{StoreError, WriteError};
 use crate::ids::{ClusterId, LeaseId, MemberId, Revision, Term};
 use crate::io::checkpoint::CheckpointDir;
 use crate::io::offload::blocking;
@@ -136,14 +137,24 @@ impl Member {
     /// The command's own error, including a denied permission; `NoSpace` when the quota is
     /// exceeded; `Timeout` when the outcome is still unknown at the deadline.
     pub async fn propose_as(&self, caller: &Caller, command: Command) -> Reply {
-        self.parts.quota.admit(&command).await?;
-        let reply = self.parts.proposer.propose_as(caller, &command).await;
-        if let Err(StoreError::Timeout | StoreError::TimeoutLeaderFailure | StoreError::Stopped) =
-            reply
+        let proposed = self.write(caller, command).await;
+        proposed.map_err(WriteError::into_cause)
+    }
+
+    /// [`Member::propose_as`] for a caller that must know whether it may repeat a failed write.
+    pub(crate) async fn write(&self, caller: &Caller, command: Command) -> Proposed {
+        let admitted = self.parts.quota.admit(&command).await;
+        admitted.map_err(WriteError::NotApplied)?;
+
+        let proposed = self.parts.proposer.propose_as(caller, &command).await;
+        if let Err(
+            WriteError::Unknown(_)
+            | WriteError::NotApplied(StoreError::Timeout | StoreError::Stopped),
+        ) = proposed
         {
             self.parts.replica.metrics.server.failed.inc();
         }
-        reply
+        proposed
     }
 
     /// Returns once everything that was committed before the call is readable here (ReadIndex).

@@ -32,6 +32,7 @@ use super::quota::SpaceQuota;
 use super::raft_config::Reconfiguration;
 use super::read_index::Reads;
 use super::rebuild::Rebuild;
+use super::recall::Recalls;
 use super::removal::Removal;
 use super::replica::Replica;
 use super::rollback::Rollback;
@@ -58,6 +59,7 @@ pub(super) struct Parts {
     // Requests.
     pub(super) serving: Arc<Serving>,
     pub(super) proposer: Arc<Proposer>,
+    pub(super) recalls: Arc<Recalls>,
     pub(super) reads: Arc<Reads>,
     pub(super) leases: Arc<Leases>,
     pub(super) lease_calls: LeaseCalls,
@@ -177,8 +179,9 @@ impl Parts {
         let serving = Arc::new(Serving::default());
         let renewed = replica.metrics.server.leases_renewed.clone();
         let deadlines = Arc::new(Deadlines::new(replica.reader.clone(), renewed));
-        let proposer = Arc::new(Proposer::new(&replica, requests, &deadlines));
         let reads = Arc::new(Reads::new(&replica));
+        let recalls = Arc::new(Recalls::new(&replica, &requests, &reads));
+        let proposer = Arc::new(Proposer::new(&replica, requests, &recalls, &deadlines));
         let leases = Arc::new(Leases::new(
             &replica, &contact, &reads, &proposer, deadlines,
         ));
@@ -219,6 +222,7 @@ impl Parts {
             contact,
             serving,
             proposer,
+            recalls,
             reads,
             reconfiguration,
             changes,

@@ -183,6 +183,7 @@ async fn call(parts: &Parts, from: MemberId, kind: Kind, body: Bytes) -> Handled
         Kind::Renewals | Kind::KeepAlive | Kind::TimeToLive => {
             parts.leases.handle_call(from, kind, body).await
         }
+        Kind::Recall => parts.recalls.handle_recall(from, &body).await,
         Kind::IsKnown => Ok(encoded(&standing(&parts.replica, from))),
         Kind::MemberList => Ok(encoded(
             &member_list::current(&parts.replica, &parts.reads).await,

@@ -1,10 +1,11 @@
 //! Proposes commands, here or through the leader, and retries only if that cannot apply them twice.
 //!
 //! An attempt has one of three results. *Answered*: the entry was applied. *Rejected*: it was never
-//! appended and can be retried. *Unknown*: the leader died or was deposed meanwhile. Then the log
-//! decides: either the entry is applied here after all, or an entry of a later leader is applied
-//! first. In that case it is lost for good, because each attempt is valid for one leadership only,
-//! and can be retried.
+//! appended and can be retried. *Unknown*: the leader died or was deposed, or the connection to it
+//! broke. Then the log decides. Either the entry is applied here after all, or it is lost for good
+//! and can be retried. It is lost if an entry of a later leader is applied first, because each
+//! attempt is valid for one leadership only, or if it is still missing after a
+//! [recall](super::recall).
 //!
 //! Every proposal passes the leader's [`Proposer`], whoever has made it. So this is where the leader
 //! learns which grants and changes of authentication are in its log, but not applied yet.
@@ -17,24 +18,36 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::deadlines::{Deadlines, Ticket};
+use super::recall::Recalls;
 use super::refusal::{Handled, Refusal};
 use super::replica::{Leader, Replica, until};
 use crate::auth::Caller;
-use crate::command::{Command, Reply, Subject};
+use crate::command::{Command, Reply, Response, Subject};
 use crate::consensus::raft::Outcome;
 use crate::consensus::requests::{self, Request, Requests};
 use crate::consensus::types::{CommandBytes, LeaderId};
-use crate::error::StoreError;
+use crate::error::{StoreError, WriteError};
 use crate::ids::{MemberId, Term};
 use crate::io::clock::Stopwatch;
 use crate::io::time::{Instant, sleep_until, timeout_at};
 use crate::limits::PROPOSALS_MAX;
 use crate::transport::{Deferred, Kind, Lane, PeerError};
 
+/// A [`Reply`] whose error says whether the command may still take effect.
+pub(crate) type Proposed = Result<Response, WriteError>;
+
 enum Attempt {
     Answered(Reply),
     Rejected,
     Unknown,
+    /// The outcome is unknown, and there is no time or no way left to find it out.
+    Abandoned(StoreError),
+}
+
+/// What the log says of an attempt whose outcome was unknown.
+enum Resolution {
+    Applied(Reply),
+    Lost,
 }
 
 impl From<Outcome> for Attempt {
@@ -101,6 +114,7 @@ enum Admission {
 pub(super) struct Proposer {
     replica: Arc<Replica>,
     requests: Arc<Requests>,
+    recalls: Arc<Recalls>,
     deadlines: Arc<Deadlines>,
     auth_changes: Arc<AtomicUsize>,
 }
@@ -109,11 +123,13 @@ impl Proposer {
     pub(super) fn new(
         replica: &Arc<Replica>,
         requests: Arc<Requests>,
+        recalls: &Arc<Recalls>,
         deadlines: &Arc<Deadlines>,
     ) -> Self {
         Self {
             replica: replica.clone(),
             requests,
+            recalls: recalls.clone(),
             deadlines: deadlines.clone(),
             auth_changes: Arc::default(),
         }
@@ -121,10 +137,11 @@ impl Proposer {
 
     /// Proposes a command of this member's own, without a permission check.
     pub(super) async fn propose(&self, command: &Command) -> Reply {
-        self.propose_as(&Caller::Internal, command).await
+        let proposed = self.propose_as(&Caller::Internal, command).await;
+        proposed.map_err(WriteError::into_cause)
     }
 
-    pub(super) async fn propose_as(&self, caller: &Caller, command: &Command) -> Reply {
+    pub(super) async fn propose_as(&self, caller: &Caller, command: &Command) -> Proposed {
         let since = Stopwatch::start();
         let reply = self.propose_until_known(caller, command).await;
         self.replica
@@ -165,6 +182,7 @@ impl Proposer {
             Attempt::Answered(reply) => reply,
             Attempt::Rejected => Err(StoreError::NotLeader),
             Attempt::Unknown => Err(StoreError::TimeoutLeaderFailure),
+            Attempt::Abandoned(error) => Err(error),
         };
 
         self.replica
@@ -174,18 +192,18 @@ impl Proposer {
         reply
     }
 
-    async fn propose_until_known(&self, caller: &Caller, command: &Command) -> Reply {
+    async fn propose_until_known(&self, caller: &Caller, command: &Command) -> Proposed {
         // Shed load before the command is encoded and queued.
         if self.requests.waiting() >= PROPOSALS_MAX {
-            return Err(StoreError::TooManyRequests);
+            return Err(WriteError::NotApplied(StoreError::TooManyRequests));
         }
 
-        // One deadline and one request id cover all attempts.
+        // One deadline covers all attempts.
         let deadline = self.replica.deadline();
         let mut request = self.requests.register(caller, command);
         loop {
             let Some(leader) = self.replica.leader() else {
-                self.replica.wait_for_leader(None, deadline).await?;
+                self.wait_to_retry(None, deadline).await?;
                 continue;
             };
 
@@ -198,20 +216,32 @@ impl Proposer {
             };
 
             match attempt {
-                Attempt::Answered(reply) => return reply,
-                Attempt::Rejected => self.replica.wait_for_leader(Some(leader), deadline).await?,
+                Attempt::Answered(reply) => return reply.map_err(WriteError::NotApplied),
+                Attempt::Abandoned(error) => return Err(WriteError::Unknown(error)),
+                Attempt::Rejected => self.wait_to_retry(Some(leader), deadline).await?,
                 Attempt::Unknown if planted!(UnknownWriteRetried) => {
-                    self.replica.wait_for_leader(Some(leader), deadline).await?
+                    self.wait_to_retry(Some(leader), deadline).await?
                 }
-                Attempt::Unknown => {
-                    // Without a reply, the entry is known to be lost, so the loop may propose it
-                    // again.
-                    if let Some(reply) = self.resolve(&mut request, leader.id, deadline).await {
-                        return reply;
-                    }
-                }
+                Attempt::Unknown => match self.resolve(&mut request, leader.id, deadline).await {
+                    Ok(Resolution::Applied(reply)) => return reply.map_err(WriteError::NotApplied),
+                    Ok(Resolution::Lost) => {}
+                    Err(error) => return Err(WriteError::Unknown(error)),
+                },
             }
+
+            // The next attempt needs a new number, because this one may have been recalled.
+            request = self.requests.register(caller, command);
         }
+    }
+
+    /// Pauses while no attempt is under way, so that a timeout leaves nothing in doubt.
+    async fn wait_to_retry(
+        &self,
+        tried: Option<Leader>,
+        deadline: Instant,
+    ) -> Result<(), WriteError> {
+        let waited = self.replica.wait_for_leader(tried, deadline).await;
+        waited.map_err(WriteError::NotApplied)
     }
 
     async fn propose_here(
@@ -263,8 +293,8 @@ impl Proposer {
 
         match timeout_at(deadline, proposed).await {
             Ok(Ok(outcome)) => outcome.into(),
-            Ok(Err(_)) => Attempt::Answered(Err(StoreError::Stopped)),
-            Err(_) => Attempt::Answered(Err(StoreError::Timeout)),
+            Ok(Err(_)) => Attempt::Abandoned(StoreError::Stopped),
+            Err(_) => Attempt::Abandoned(StoreError::Timeout),
         }
     }
 
@@ -274,13 +304,19 @@ impl Proposer {
         let Some((leader, command)) = decode_forward(body) else {
             return Some(Err(Refusal::Malformed("truncated proposal")));
         };
+        let Some(origin) = requests::origin(&command.0) else {
+            return Some(Err(Refusal::Malformed("truncated proposal")));
+        };
 
+        let Some(in_flight) = self.recalls.admit(origin) else {
+            return Some(Ok(Bytes::from_static(REJECTED)));
+        };
         let Admission::Admitted(guard) = self.admit(leader, &command) else {
             return Some(Ok(Bytes::from_static(REJECTED)));
         };
 
         let done = move |outcome| {
-            drop(guard);
+            drop((guard, in_flight));
             match outcome {
                 Outcome::Applied(_) => {}
                 Outcome::Rejected => deferred.answer(Ok(Bytes::from_static(REJECTED))),
@@ -302,7 +338,7 @@ impl Proposer {
             biased;
             reply = &mut request.reply => match reply {
                 Ok(reply) => Attempt::Answered(reply),
-                Err(_) => Attempt::Answered(Err(StoreError::TimeoutLeaderFailure)),
+                Err(_) => Attempt::Abandoned(StoreError::TimeoutLeaderFailure),
             },
             called = client.call(Kind::Propose, body, until(deadline)) => match called {
                 Ok(answer) if answer == REJECTED => Attempt::Rejected,
@@ -316,29 +352,39 @@ impl Proposer {
         }
     }
 
-    /// Waits until the log decides the outcome of a proposal to `leader`: its reply, or `None` if
-    /// it is lost.
+    /// Waits until the log decides the outcome of a proposal to `leader`.
+    ///
+    /// # Errors
+    /// When the outcome stays unknown.
     async fn resolve(
         &self,
         request: &mut Request,
         leader: LeaderId,
         deadline: Instant,
-    ) -> Option<Reply> {
+    ) -> Result<Resolution, StoreError> {
         let mut progress = self.replica.progress.clone();
+        let superseded = async {
+            let passed = progress.wait_for(|progress| progress.leader > Some(leader));
+            passed.await.map(drop).map_err(|_| StoreError::Stopped)
+        };
+
         tokio::select! {
             biased;
-            reply = &mut request.reply => Some(reply.unwrap_or(Err(StoreError::TimeoutLeaderFailure))),
-            passed = progress.wait_for(|progress| progress.leader > Some(leader)) => match passed {
-                // Requests are completed before `progress` is updated.
-                Ok(_) => match request.reply.try_recv() {
-                    Ok(reply) => Some(reply),
-                    Err(TryRecvError::Empty) => None,
-                    Err(TryRecvError::Closed) => Some(Err(StoreError::TimeoutLeaderFailure)),
-                },
-                Err(_) => Some(Err(StoreError::Stopped)),
-            },
-            () = sleep_until(deadline) => Some(Err(StoreError::TimeoutLeaderFailure)),
-            () = self.replica.stop.cancelled() => Some(Err(StoreError::Stopped)),
+            reply = &mut request.reply => {
+                return reply.map(Resolution::Applied).map_err(|_| StoreError::TimeoutLeaderFailure);
+            }
+            superseded = superseded => superseded?,
+            // Boxed, so that the future of every write stays small.
+            () = Box::pin(self.recalls.recall(leader)) => {}
+            () = sleep_until(deadline) => return Err(StoreError::TimeoutLeaderFailure),
+            () = self.replica.stop.cancelled() => return Err(StoreError::Stopped),
+        }
+
+        // Requests are completed before `progress` is updated, on which a recall waits too.
+        match request.reply.try_recv() {
+            Ok(reply) => Ok(Resolution::Applied(reply)),
+            Err(TryRecvError::Empty) => Ok(Resolution::Lost),
+            Err(TryRecvError::Closed) => Err(StoreError::TimeoutLeaderFailure),
         }
     }
 

@@ -54,6 +54,8 @@ listed! {
         Throttle,
         Delay,
         Reset,
+        /// A member sees its connections reset, and the others read from them for a while.
+        HalfOpen,
         Pause,
         /// A pause that the member's clock does not count.
         Suspend,
@@ -227,6 +229,7 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
         } else {
             both_ways(&machine, &cluster.any())
         }),
+        Fault::HalfOpen => switch.reset_callers(&links[0], between(Duration::ZERO, length / 4)),
         Fault::Pause => {
             during(length, |is_on| {
                 if is_on {

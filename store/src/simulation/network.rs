@@ -126,12 +126,7 @@ impl Switch {
         links
             .iter()
             .for_each(|link| *self.0.lock().firewalls.entry(*link).or_default() -= 1);
-
-        let both_ways: Vec<_> = links
-            .iter()
-            .flat_map(|&(from, to)| [(from, to), (to, from)])
-            .collect();
-        self.pipes(&both_ways, Pipe::wake);
+        self.pipes(&with_reverse(links), Pipe::wake);
     }
 
     /// Silences the open connections, as when a NAT forgets them, or TCP has backed off during a
@@ -184,6 +179,23 @@ impl Switch {
         self.pipes(links, |pipe| {
             pipe.is_reset = true;
             pipe.wake();
+        });
+    }
+
+    /// Breaks the connections that were opened along these links, for their callers only. The other
+    /// ends still receive what is on its way, `delay` later.
+    pub(super) fn reset_callers(&self, links: &[Link], delay: Duration) {
+        self.pipes(&with_reverse(links), |pipe| {
+            if !links.contains(&pipe.dialed) {
+                return;
+            }
+            if pipe.link == pipe.dialed {
+                let arrivals = pipe.segments.iter_mut();
+                arrivals.for_each(|(arrival, _)| *arrival += delay);
+            } else {
+                pipe.is_reset = true;
+                pipe.wake();
+            }
         });
     }
 
@@ -248,6 +260,11 @@ impl Switch {
             },
         )
     }
+}
+
+fn with_reverse(links: &[Link]) -> Vec<Link> {
+    let both = |&(from, to): &Link| [(from, to), (to, from)];
+    links.iter().flat_map(both).collect()
 }
 
 struct Port {

@@ -42,6 +42,8 @@ listed! {
         RangeDeleteKeepsLast,
         PreviousIsCurrent,
         UnknownWriteRetried,
+        RecalledWriteAdmitted,
+        RecallWithoutBarrier,
         SnapshotKeepsProposals,
         ProgressAheadOfEvents,
         WatchSkipsSnapshot,
