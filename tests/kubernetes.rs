@@ -5,6 +5,7 @@ mod block_volumes;
 mod clients;
 mod control_on_etcd;
 mod controllers;
+mod cut_off;
 mod dead_nodes;
 mod dev;
 mod devices;

@@ -93,7 +93,8 @@ pub async fn adopt(
             Ok(Written::Done(_)) => conflicts(&stored, given).for_each(|Conflict { flag, given, stored }| {
                 tracing::warn!("changed --{flag} from {stored} to {given}; other servers follow at their next start");
             }),
-            Ok(_) | Err(StoreFailure::Unavailable(_)) => {
+            // The next round reads what has been stored.
+            Ok(_) | Err(StoreFailure::Unavailable(_) | StoreFailure::OutcomeUnknown(_)) => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }

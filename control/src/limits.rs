@@ -15,10 +15,16 @@ pub use self::former_paths::*;
 pub const REQUEST_BODY_SIZE_MAX: usize = 3 << 20;
 /// Largest gRPC message from the store, such as a page of a list. Larger ones fail the request.
 pub const STORE_MESSAGE_SIZE_MAX: usize = 512 << 20;
-/// How long a request retries the store before it gets 503.
+/// How long a request begins new attempts on the store before it gets 503, and the longest wait for
+/// one attempt. A write whose attempt is not answered gets 500.
 pub const STORE_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of an attempt on one of several endpoints, before the next is tried.
 pub const STORE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a server may fail to follow the store before it ends its clients' watches. It is far
+/// longer than an election.
+pub(crate) const STORE_STALL_MAX: Duration = Duration::from_secs(10);
+/// Interval of the read with which a server checks that it follows the store.
+pub(crate) const STORE_CONTACT_INTERVAL: Duration = Duration::from_secs(5);
 /// This timeout is for TCP alone, across up to a second of round trip.
 pub const STORE_CONNECT_TIMEOUT: Duration = Duration::from_millis(1200);
 /// A silent connection to the store is probed after this time, and closed after the same time

@@ -355,6 +355,9 @@ impl Startup {
         let journal = || api.journal().clone();
         tasks.spawn_essential("history", journal().trim_history(self.shutdown()));
         tasks.spawn_essential("history watch", journal().follow_history(self.shutdown()));
+
+        let contact = self.storage.clone().follow_contact(self.shutdown());
+        tasks.spawn_essential("contact with the store", contact);
         api
     }
 

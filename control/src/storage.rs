@@ -1,15 +1,19 @@
 //! The store client of the API server: a few typed operations on etcd v3.
 //!
 //! It connects to any etcd over TCP, with fail-over between endpoints, or to the store member in
-//! the same process. Every write is a transaction on `mod_revision`, so it can be retried when its
-//! response is lost: a retry that finds its own value has succeeded.
+//! the same process. Every write is a transaction, and takes effect at most once. When its response
+//! is lost, it fails with [`StoreFailure::OutcomeUnknown`]: the key's contents cannot tell whose
+//! write it was, since other clients may write the same bytes.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
+mod contact;
 pub mod encryption;
 mod endpoints;
 mod failure;
 mod ranges;
+#[cfg(test)]
+mod retry_tests;
 mod watch;
 
 use std::sync::Arc;
@@ -144,6 +148,7 @@ struct Inner {
     shared_leases: Mutex<Vec<SharedLease>>,
     encryption: Encryption,
     restores: tokio::sync::watch::Sender<()>,
+    is_cut_off: tokio::sync::watch::Sender<bool>,
 }
 
 #[derive(Clone)]
@@ -235,6 +240,7 @@ impl Storage {
                 shared_leases: Mutex::default(),
                 encryption: Encryption::default(),
                 restores: Default::default(),
+                is_cut_off: Default::default(),
             }),
         }
     }
@@ -412,8 +418,8 @@ impl Storage {
             }],
         };
 
-        let (response, tries) = self.inner.endpoints.txn(&txn).await?;
-        Ok(outcome(response, value.as_ref(), expected, tries))
+        let response = self.inner.endpoints.txn(&txn).await?;
+        Ok(outcome(response, expected))
     }
 
     /// Returns a lease of at least `ttl_s`, shared with other recent keys.
@@ -439,7 +445,8 @@ impl Storage {
             ttl: granted,
             id: 0,
         };
-        let (response, _) = self
+        // A repeat leaves an empty lease behind at worst, which expires.
+        let response = self
             .inner
             .endpoints
             .call(|mut e| Box::pin(async move { e.lease.lease_grant(request).await }))
@@ -471,7 +478,7 @@ impl Storage {
 
     /// False if the lease has expired.
     pub(crate) async fn renew_lease(&self, id: i64) -> Result<bool, StoreFailure> {
-        let (answer, _) = self
+        let answer = self
             .inner
             .endpoints
             .call(|e| keep_alive_call(e, id))
@@ -482,7 +489,7 @@ impl Storage {
     /// Whole seconds since the lease was last renewed, or since a new leader has restarted it.
     pub(crate) async fn lease_age_s(&self, id: i64) -> Result<i64, StoreFailure> {
         let request = pb::LeaseTimeToLiveRequest { id, keys: false };
-        let (answer, _) = self
+        let answer = self
             .inner
             .endpoints
             .call(|mut e| Box::pin(async move { e.lease.lease_time_to_live(request).await }))
@@ -582,14 +589,8 @@ fn reuse_of(ttl_s: i64) -> Duration {
     )
 }
 
-/// Interprets the response to a write. A retry that finds its own value succeeded in an earlier
-/// attempt.
-fn outcome(
-    response: pb::TxnResponse,
-    value: Option<&Bytes>,
-    expected: i64,
-    tries: usize,
-) -> Written {
+/// Interprets the response to a write.
+fn outcome(response: pb::TxnResponse, expected: i64) -> Written {
     let revision = header_revision(response.header.as_ref());
     if response.succeeded {
         return Written::Done(revision);
@@ -604,16 +605,6 @@ fn outcome(
             }
             _ => None,
         });
-
-    if tries > 1 {
-        match (&present, value) {
-            (Some(present), Some(value)) if present.value == *value => {
-                return Written::Done(present.mod_revision);
-            }
-            (None, None) => return Written::Done(revision),
-            _ => {}
-        }
-    }
 
     // If the key itself is as expected, another comparison has failed.
     match &present {
@@ -690,36 +681,19 @@ mod tests {
     }
 
     #[test]
-    fn a_retried_write_that_finds_its_own_value_has_succeeded() {
-        let value = Bytes::from_static(b"mine");
-        assert!(matches!(
-            outcome(refused(Some((b"mine", 7))), Some(&value), 0, 2),
-            Written::Done(7)
-        ));
-        assert!(matches!(
-            outcome(refused(Some((b"mine", 7))), Some(&value), 0, 1),
-            Written::Conflict(Some(_))
-        ));
-        assert!(matches!(
-            outcome(refused(Some((b"other", 7))), Some(&value), 0, 2),
-            Written::Conflict(Some(_))
-        ));
-        assert!(matches!(
-            outcome(refused(None), None, 5, 2),
-            Written::Done(_)
-        ));
-    }
-
-    #[test]
     fn conflicts_are_told_from_failed_preconditions() {
-        let value = Bytes::from_static(b"v");
         assert!(matches!(
-            outcome(refused(None), Some(&value), 0, 1),
+            outcome(refused(None), 0),
+            Written::PreconditionFailed
+        ));
+        assert!(matches!(outcome(refused(None), 4), Written::Conflict(None)));
+        assert!(matches!(
+            outcome(refused(Some((b"v", 4))), 4),
             Written::PreconditionFailed
         ));
         assert!(matches!(
-            outcome(refused(None), Some(&value), 4, 1),
-            Written::Conflict(None)
+            outcome(refused(Some((b"v", 7))), 4),
+            Written::Conflict(Some(_))
         ));
     }
 }

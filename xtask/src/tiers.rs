@@ -63,6 +63,7 @@ const SLOW: &[&str] = &[
     "e2e examples::visits::",
     "e2e kubernetes::control_on_etcd::",
     "e2e kubernetes::controllers::",
+    "e2e kubernetes::cut_off::",
     "e2e kubernetes::dead_nodes::",
     "e2e kubernetes::dev::",
     "e2e kubernetes::devices::",

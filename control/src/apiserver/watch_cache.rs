@@ -12,6 +12,7 @@ mod feed;
 mod holds;
 pub(crate) mod index;
 mod parsed;
+mod stall;
 mod subscribers;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ use tokio::sync::{Notify, watch};
 pub(crate) use self::entry::{Entry, check_served, complete, encode, metadata_of};
 pub(crate) use self::holds::Hold;
 use self::holds::Holds;
+use self::stall::Stall;
 use self::subscribers::Subscribers;
 pub(crate) use self::watcher::{WatchEvent, Watcher};
 use super::conversion::Converter;
@@ -89,6 +91,7 @@ pub(crate) struct WatchCache {
     progress_wanted: Notify,
     /// Set when the feed stops for good.
     has_ended: AtomicBool,
+    stall: Stall,
     backfilling: tokio::sync::Mutex<()>,
 }
 
@@ -242,6 +245,7 @@ impl WatchCache {
             obstacle,
             progress_wanted: Notify::new(),
             has_ended: AtomicBool::new(false),
+            stall: Stall::default(),
             backfilling: tokio::sync::Mutex::new(()),
         }
     }

@@ -1,9 +1,14 @@
 //! Fail-over between the store's endpoints.
+//!
+//! Reads and idempotent calls are repeated after any outage. A transaction is repeated only if it is
+//! certainly not in the log.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
+use std::error::Error;
+use std::iter::successors;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -14,14 +19,19 @@ use kontiki_api::etcdserverpb::lease_client::LeaseClient;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use kontiki_api::etcdserverpb::watch_client::WatchClient;
 use kontiki_rules::backoff::Backoff;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::ConnectError;
 use tonic::body::Body;
 use tonic::codegen::StdError;
+use tonic::metadata::MetadataValue;
 use tonic::transport::ClientTlsConfig;
 use tower::ServiceExt as _;
 use tower::util::BoxCloneSyncService;
 
 use super::StoreFailure;
 use crate::limits;
+
+const NO_ANSWER: &str = "the store did not answer in time";
 
 /// A gRPC transport: a TCP channel or a service in the same process.
 pub type Transport = BoxCloneSyncService<Request<Body>, Response<Body>, TransportError>;
@@ -30,6 +40,14 @@ pub type Transport = BoxCloneSyncService<Request<Body>, Response<Body>, Transpor
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct TransportError(StdError);
+
+impl TransportError {
+    /// Whether the connection could not be opened.
+    pub(super) fn is_connect(&self) -> bool {
+        let first: &dyn Error = &*self.0;
+        successors(Some(first), |error| (*error).source()).any(|error| error.is::<ConnectError>())
+    }
+}
 
 /// A service that can be a [`Transport`].
 pub trait StoreService:
@@ -130,76 +148,112 @@ impl Endpoints {
             .compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Retries a call while the store is unavailable, each time on the next endpoint. Also returns
-    /// the number of attempts.
+    /// Makes a call that does no harm if it takes effect twice.
     pub(super) async fn call<T>(
         &self,
         call: impl Fn(Endpoint) -> Call<T>,
-    ) -> Result<(T, usize), StoreFailure> {
-        self.retry(|endpoint| call(endpoint.clone())).await
-    }
-
-    async fn retry<T>(
-        &self,
-        call: impl Fn(&Endpoint) -> Call<T>,
-    ) -> Result<(T, usize), StoreFailure> {
-        let deadline = Instant::now() + limits::STORE_DEADLINE;
-        // Giving up on an attempt early helps only if there is another endpoint to try.
-        let timeout = if self.len() == 1 {
-            limits::STORE_DEADLINE
-        } else {
-            limits::STORE_ATTEMPT_TIMEOUT
-        };
-        let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
-
-        for attempts in 1.. {
-            let (index, endpoint) = self.current();
-            let failure = match tokio::time::timeout(timeout, call(endpoint)).await {
-                Ok(Ok(response)) => return Ok((response.into_inner(), attempts)),
-                Ok(Err(status)) => StoreFailure::from(status),
-                Err(_) => StoreFailure::Unavailable("the store did not answer in time".into()),
-            };
-
-            let pause = backoff.next_delay();
-            if !matches!(failure, StoreFailure::Unavailable(_))
-                || Instant::now() + pause >= deadline
-            {
-                return Err(failure);
-            }
-            self.leave(index);
-            tokio::time::sleep(pause).await;
-        }
-        unreachable!("the loop ends by returning")
+    ) -> Result<T, StoreFailure> {
+        self.retry(|index| self.attempt(call(self.all[index].clone())))
+            .await
     }
 
     pub(super) async fn range(
         &self,
         request: &pb::RangeRequest,
     ) -> Result<pb::RangeResponse, StoreFailure> {
-        let called = self.retry(|endpoint| {
+        let range = |index: usize| {
             let request = request.clone();
-            let mut kv = endpoint.kv.clone();
-            Box::pin(async move { kv.range(request).await })
-        });
-        Ok(called.await?.0)
+            let mut kv = self.all[index].kv.clone();
+            self.attempt(Box::pin(async move { kv.range(request).await }))
+        };
+        self.retry(range).await
     }
 
-    /// Also returns the number of attempts. Any but the last may have taken effect too.
+    /// Applies a transaction at most once.
     pub(super) async fn txn(
         &self,
         request: &pb::TxnRequest,
-    ) -> Result<(pb::TxnResponse, usize), StoreFailure> {
-        let called = self.retry(|endpoint| {
-            let request = request.clone();
-            if let Some(typed_txn) = &self.typed_txn {
-                return typed_txn(request);
-            }
-
-            let mut kv = endpoint.kv.clone();
-            Box::pin(async move { kv.txn(request).await })
-        });
-        called.await
+    ) -> Result<pb::TxnResponse, StoreFailure> {
+        self.retry(|index| self.attempt_txn(index, request.clone()))
+            .await
     }
+
+    /// Repeats an attempt while the store is unavailable, each time on the next endpoint.
+    async fn retry<T, A>(&self, attempt: impl Fn(usize) -> A) -> Result<T, StoreFailure>
+    where
+        A: Future<Output = Result<T, StoreFailure>>,
+    {
+        let deadline = Instant::now() + limits::STORE_DEADLINE;
+        let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
+
+        loop {
+            let (index, _) = self.current();
+            let outage = match attempt(index).await {
+                Err(outage @ StoreFailure::Unavailable(_)) => outage,
+                Err(unknown @ StoreFailure::OutcomeUnknown(_)) => {
+                    self.leave(index);
+                    return Err(unknown);
+                }
+                answered => return answered,
+            };
+
+            let pause = backoff.next_delay();
+            if Instant::now() + pause >= deadline {
+                return Err(outage);
+            }
+            self.leave(index);
+            sleep(pause).await;
+        }
+    }
+
+    async fn attempt<T>(&self, call: Call<T>) -> Result<T, StoreFailure> {
+        // Giving up on an attempt early helps only if there is another endpoint to try.
+        let limit = if self.len() == 1 {
+            limits::STORE_DEADLINE
+        } else {
+            limits::STORE_ATTEMPT_TIMEOUT
+        };
+
+        let answer = timeout(limit, call).await;
+        let answer = answer.map_err(|_| StoreFailure::Unavailable(NO_ANSWER.into()))?;
+        Ok(answer?.into_inner())
+    }
+
+    async fn attempt_txn(
+        &self,
+        index: usize,
+        request: pb::TxnRequest,
+    ) -> Result<pb::TxnResponse, StoreFailure> {
+        let mut call: Call<_> = match &self.typed_txn {
+            Some(typed_txn) => typed_txn(request),
+            None => {
+                // A member without a leader then refuses the write. Otherwise etcd would hold it
+                // until a timeout, which says nothing about its outcome.
+                let request = requiring_leader(request);
+                let mut kv = self.all[index].kv.clone();
+                Box::pin(async move { kv.txn(request).await })
+            }
+        };
+
+        // Only this endpoint can tell the outcome, so the write stays when other calls move on.
+        let mut answer = timeout(limits::STORE_ATTEMPT_TIMEOUT, &mut call).await;
+        if answer.is_err() {
+            self.leave(index);
+            let rest = limits::STORE_DEADLINE - limits::STORE_ATTEMPT_TIMEOUT;
+            answer = timeout(rest, call).await;
+        }
+
+        let answer = answer.map_err(|_| StoreFailure::OutcomeUnknown(NO_ANSWER.into()))?;
+        Ok(answer.map_err(StoreFailure::of_write)?.into_inner())
+    }
+}
+
+/// A request that a member refuses, or a stream that it ends, when it has no leader.
+pub(super) fn requiring_leader<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    let required = MetadataValue::from_static("true");
+    request.metadata_mut().insert("hasleader", required);
+    request
 }
 
 pub(super) fn keep_alive_call(

@@ -1,6 +1,12 @@
 //! Store failures, and their mapping to API errors.
 
+use std::error::Error as _;
+
+use kontiki_api::outcome;
 use kontiki_schema::status::ApiError;
+use tonic::{Code, Status};
+
+use super::TransportError;
 
 /// etcd's clients tell its errors apart by their whole text.
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -8,9 +14,13 @@ const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 /// A failure of the store. Lost races are not failures: see [`super::Written`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreFailure {
-    /// No quorum, no connection, or a timeout. Worth a retry.
+    /// No quorum, no connection, or a timeout. A transaction has not taken effect, so it is worth a
+    /// retry.
     #[error("the store is unavailable: {0}")]
     Unavailable(String),
+    /// A transaction may have taken effect, or may still do so. It must not be repeated.
+    #[error("the write may or may not have taken effect: {0}")]
+    OutcomeUnknown(String),
     /// The revision is no longer kept.
     #[error("the revision has been compacted")]
     Compacted,
@@ -32,9 +42,36 @@ pub enum StoreFailure {
     Internal(String),
 }
 
-impl From<tonic::Status> for StoreFailure {
-    fn from(status: tonic::Status) -> Self {
-        use tonic::Code;
+impl StoreFailure {
+    /// The failure of a transaction. Its outcome is unknown unless something proves otherwise.
+    pub(super) fn of_write(status: Status) -> Self {
+        let why = status.message().to_owned();
+        if outcome::is_not_applied(&status) || is_unsent(&status) {
+            return status.into();
+        }
+
+        match status.code() {
+            Code::InvalidArgument
+            | Code::OutOfRange
+            | Code::NotFound
+            | Code::FailedPrecondition
+            | Code::DataLoss
+            | Code::PermissionDenied
+            | Code::Unauthenticated => status.into(),
+            Code::ResourceExhausted if why == NO_SPACE => Self::NoSpace,
+            _ => Self::OutcomeUnknown(why),
+        }
+    }
+}
+
+/// Whether a call has failed for lack of a connection, before any of it was sent.
+fn is_unsent(status: &Status) -> bool {
+    let transport = status.source().and_then(|source| source.downcast_ref());
+    transport.is_some_and(TransportError::is_connect)
+}
+
+impl From<Status> for StoreFailure {
+    fn from(status: Status) -> Self {
         let message = status.message();
         match status.code() {
             Code::OutOfRange if message.contains("compacted") => Self::Compacted,
@@ -61,6 +98,9 @@ impl From<StoreFailure> for ApiError {
             StoreFailure::Unavailable(why) => {
                 Self::unavailable(format!("the store is unavailable: {why}"), 1)
             }
+            // Without `Retry-After`, with which client-go would send any request again. Kubernetes
+            // answers 500 too.
+            StoreFailure::OutcomeUnknown(_) => Self::internal(failure),
             StoreFailure::Compacted => {
                 Self::expired("The resourceVersion for the provided list is too old.")
             }

@@ -6,6 +6,7 @@ use kontiki_api::{etcdserverpb as pb, mvccpb};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 
+use super::endpoints::requiring_leader;
 use super::{StoreFailure, Transport, prefix_end};
 use crate::limits;
 
@@ -70,13 +71,8 @@ impl StoreWatch {
         // Servers may withhold their headers until they have the first request.
         requests.try_send(create).expect("a new channel has room");
 
-        let mut request =
-            tonic::Request::new(tokio_stream::wrappers::ReceiverStream::new(outgoing));
-        // Ends the watch when its member loses the leader. Otherwise it would go silent.
-        request.metadata_mut().insert(
-            "hasleader",
-            tonic::metadata::MetadataValue::from_static("true"),
-        );
+        // Without a leader, the watch would go silent.
+        let request = requiring_leader(tokio_stream::wrappers::ReceiverStream::new(outgoing));
 
         let opening = tokio::time::timeout(limits::STORE_ATTEMPT_TIMEOUT, client.watch(request));
         let opened = opening

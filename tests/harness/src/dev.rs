@@ -109,6 +109,11 @@ impl Dev {
 
     /// A client of one server, or of the kubeconfig's current context.
     pub async fn client(&self, server: Option<&str>) -> kube::Client {
+        self.client_config(server).await.try_into().unwrap()
+    }
+
+    /// The settings of [`Self::client`].
+    pub async fn client_config(&self, server: Option<&str>) -> kube::Config {
         let file = Kubeconfig::read_from(self.kubeconfig()).unwrap();
         let mut config = kontiki_kubeconfig::direct(file, &KubeConfigOptions::default())
             .await
@@ -120,7 +125,7 @@ impl Dev {
                 .parse()
                 .unwrap();
         }
-        config.try_into().unwrap()
+        config
     }
 
     pub fn kubectl(&self) -> Kubectl {

@@ -119,7 +119,9 @@ async fn connection(
         leaf,
     };
 
+    let closing = shutdown.child_token();
     let service = {
+        let closing = closing.clone();
         let server = server.clone();
         let peer = peer.clone();
         let permit = permit.clone();
@@ -129,6 +131,7 @@ async fn connection(
                 peer.clone(),
                 permit.clone(),
                 upgrades.clone(),
+                closing.clone(),
                 request,
             );
             async move { Ok::<_, Infallible>(response.await) }
@@ -138,15 +141,29 @@ async fn connection(
     let stream = account.below_http(stream);
     let connection = Connection::new(&builder(), stream, account.above_http(service));
     let shut_down = Connection::graceful_shutdown;
+    // A write that is under way on a closing connection must still get its answer.
+    let driven = permit.drive_by(
+        connection,
+        shut_down,
+        TIMEOUTS,
+        closing,
+        limits::REQUEST_TIMEOUT_MAX,
+    );
+    let drained = async {
+        shutdown.cancelled().await;
+        tokio::time::sleep(limits::DRAIN_TIMEOUT).await;
+    };
+
     tokio::select! {
         // First, so that it knows the certificate as valid before any request does.
         biased;
         () = server.inner.gate.certificate_ended(&peer) => tracing::debug!("closing a connection whose certificate has ended"),
-        ended = permit.drive_by(connection, shut_down, TIMEOUTS, shutdown, limits::DRAIN_TIMEOUT) => {
+        ended = driven => {
             if let Err(error) = ended {
                 tracing::debug!(%error, "connection failed");
             }
         }
+        () = drained => {}
     }
 }
 
@@ -156,6 +173,7 @@ async fn handle(
     peer: Peer,
     permit: Arc<Permit>,
     upgrades: Upgrades,
+    closing: CancellationToken,
     mut request: Request<Inbound<Incoming>>,
 ) -> Response<ResponseBody<Body>> {
     let counted = permit.request();
@@ -169,6 +187,13 @@ async fn handle(
     } else {
         overloaded(is_http2)
     };
+
+    // Behind a load balancer, the client's retry reaches another server only on a new connection.
+    if response.status() == StatusCode::SERVICE_UNAVAILABLE
+        && server.inner.api.storage().is_cut_off()
+    {
+        closing.cancel();
+    }
 
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         // Also an anonymous user has been authorized, and what follows has limits of its own.

@@ -41,17 +41,25 @@ impl WatchCache {
     /// Runs until `shutdown`.
     pub(crate) async fn feed(self: Arc<Self>, shutdown: CancellationToken) {
         let _ended = EndGuard(&self);
+        let feeding = futures::future::join(self.follow_forever(), self.detect_stalls());
+        shutdown.run_until_cancelled(feeding).await;
+    }
+
+    async fn follow_forever(&self) {
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
         let mut next = Next::Relist;
         let mut keys = self.storage.encryption().subscribe();
+        let mut is_obstructed = false;
 
-        while !shutdown.is_cancelled() {
+        loop {
             let begun = Instant::now();
             let outcome = tokio::select! {
-                () = shutdown.cancelled() => return,
-                outcome = self.follow(next) => outcome,
+                outcome = self.follow(next, is_obstructed) => outcome,
                 () = self.may_read_more(&mut keys) => Ok(Next::Relist),
             };
+            self.stall.set_following(false);
+
+            is_obstructed = matches!(outcome, Err(StoreFailure::Conversion(_)));
             next = match outcome {
                 Ok(next) => next,
                 Err(failure) => {
@@ -67,10 +75,7 @@ impl WatchCache {
             if begun.elapsed() > Duration::from_secs(1) {
                 backoff.reset();
             }
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(backoff.next_delay()) => {}
-            }
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
@@ -203,13 +208,18 @@ impl WatchCache {
         }
     }
 
-    /// Applies the events of one watch until it ends.
-    async fn follow(&self, next: Next) -> Result<Next, StoreFailure> {
+    /// Applies the events of one watch until it ends. `is_obstructed` says that the last one has
+    /// ended at an object that could not be converted.
+    async fn follow(&self, next: Next, is_obstructed: bool) -> Result<Next, StoreFailure> {
         let prefix = self.prefix();
         let Some(mut watch) = self.open(next).await? else {
             self.storage.leave_current_endpoint();
             return Ok(Next::Relist);
         };
+
+        // A resumed watch meets that object again, and counts only once it has got past it.
+        let mut is_following = !is_obstructed || matches!(next, Next::Relist);
+        self.stall.set_following(is_following);
 
         // The list already contains events up to this revision.
         let listed = self.revision();
@@ -270,6 +280,10 @@ impl WatchCache {
                 updates.extend(self.update(&prefix, event).await?);
             }
             self.apply(updates, complete_to, Instant::now());
+
+            if !std::mem::replace(&mut is_following, true) {
+                self.stall.set_following(true);
+            }
         }
     }
 

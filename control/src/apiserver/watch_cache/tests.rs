@@ -5,7 +5,7 @@ use super::*;
 use crate::apiserver::api::core_kind;
 
 /// A cache of pods without a feed.
-fn cache() -> Arc<WatchCache> {
+pub(super) fn cache() -> Arc<WatchCache> {
     let no_store =
         tower::service_fn(|_| async { Err::<http::Response<tonic::body::Body>, _>("no store") });
     Arc::new(WatchCache::new(

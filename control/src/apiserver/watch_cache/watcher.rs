@@ -39,6 +39,7 @@ pub(crate) struct Watcher {
     start: i64,
     /// All changes up to this revision have been processed.
     revision: i64,
+    ends_at_stall: bool,
 }
 
 impl Watcher {
@@ -110,7 +111,13 @@ impl Watcher {
             cursor,
             start,
             revision: start,
+            ends_at_stall: false,
         }
+    }
+
+    /// Makes it end when the cache [stalls](super::stall).
+    pub(crate) fn end_at_stall(&mut self) {
+        self.ends_at_stall = true;
     }
 
     /// The revision after which its changes begin.
@@ -132,7 +139,7 @@ impl Watcher {
     /// Waits for matching changes.
     ///
     /// # Errors
-    /// 410 if this watcher is too slow for the window, 503 if the cache has stopped.
+    /// 410 if this watcher is too slow for the window, 503 if the cache has stopped or stalls.
     pub(crate) async fn next(&mut self) -> Result<Vec<WatchEvent>, ApiError> {
         loop {
             // Read first, so that the last changes before the end are still taken.
@@ -145,6 +152,9 @@ impl Watcher {
                 return Err(ApiError::unavailable("the watch cache has stopped", 1));
             }
             if self.cursor.unread().is_none() {
+                if self.ends_at_stall {
+                    self.cache.check_following()?;
+                }
                 self.cursor.wake.notified().await;
             }
         }

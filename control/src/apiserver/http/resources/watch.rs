@@ -79,7 +79,13 @@ impl Resources {
         let format = response_format(call)?;
         negotiate::refuse_yaml(&call.headers)?;
 
-        let start = match self
+        // A client in this process has no other server to move to, and would only back off.
+        let may_move = call.credentials.is_some();
+        if may_move {
+            self.api.cache(kind).check_following()?;
+        }
+
+        let mut start = match self
             .api
             .watch(kind, namespace, &options, call.undecryptable(kind))
             .await
@@ -92,6 +98,10 @@ impl Resources {
             }
             Err(error) => return Err(error),
         };
+
+        if may_move {
+            start.watcher.end_at_stall();
+        }
 
         let mut initial = start.initial;
         if call.query.param("sendInitialEvents").is_some()

@@ -1,0 +1,82 @@
+//! Which failed transactions are repeated.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::FutureExt as _;
+use kontiki_api::{etcdserverpb as pb, outcome};
+use kontiki_schema::status::ApiError;
+use tonic::{Code, Status};
+
+use super::{Storage, StoreFailure, Written};
+
+/// Deletes a key in a store whose first answer is `first`, or none, and whose second is a success.
+/// Also returns the number of attempts.
+async fn delete_after(first: Option<Status>) -> (Result<Written, StoreFailure>, usize) {
+    let attempts = Arc::new(AtomicUsize::new(0));
+    let counted = attempts.clone();
+    let txn = move |_| {
+        let success = pb::TxnResponse {
+            succeeded: true,
+            ..Default::default()
+        };
+        match (counted.fetch_add(1, Ordering::SeqCst), first.clone()) {
+            (0, None) => std::future::pending().boxed(),
+            (0, Some(failure)) => async { Err(failure) }.boxed(),
+            _ => async { Ok(tonic::Response::new(success)) }.boxed(),
+        }
+    };
+
+    let no_grpc = tower::service_fn(|_| async { Err::<http::Response<_>, _>("not needed") });
+    let deleted = Storage::with_typed_txn(no_grpc, txn).delete("key", 1).await;
+    (deleted, attempts.load(Ordering::SeqCst))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_may_be_in_the_log_is_neither_repeated_nor_invites_a_repeat() {
+    let doubtful = [
+        None,
+        Some(Status::unavailable("etcdserver: request timed out")),
+        Some(Status::unavailable("etcdserver: server stopped")),
+        Some(Status::unavailable("etcdserver: leader changed")),
+        Some(Status::unknown("transport error")),
+        Some(Status::cancelled("operation was canceled")),
+        Some(Status::deadline_exceeded("context deadline exceeded")),
+        Some(Status::internal("h2 protocol error")),
+    ];
+
+    for first in doubtful {
+        let (deleted, attempts) = delete_after(first.clone()).await;
+
+        let error = ApiError::from(deleted.unwrap_err());
+        assert!(
+            error.message.contains("may or may not"),
+            "{first:?}: {error}"
+        );
+        assert_eq!((attempts, error.code, error.details), (1, 500, None));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_is_certainly_not_in_the_log_is_repeated() {
+    let certain = [
+        outcome::not_applied(Status::unavailable("etcdserver: request timed out")),
+        Status::unavailable("etcdserver: no leader"),
+        Status::unknown("raft proposal dropped"),
+    ];
+
+    for first in certain {
+        let (deleted, attempts) = delete_after(Some(first)).await;
+
+        assert!(matches!(deleted, Ok(Written::Done(_))), "{deleted:?}");
+        assert_eq!(attempts, 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_keeps_its_cause() {
+    let full = "etcdserver: mvcc: database space exceeded";
+    let (deleted, attempts) = delete_after(Some(Status::new(Code::ResourceExhausted, full))).await;
+
+    assert_eq!((deleted.unwrap_err(), attempts), (StoreFailure::NoSpace, 1));
+}
