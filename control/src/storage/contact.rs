@@ -31,20 +31,25 @@ impl Storage {
         let following = async {
             loop {
                 polling::tick(limits::STORE_CONTACT_INTERVAL).await;
-
-                let mut contact = Box::pin(self.await_read());
-                if timeout(limits::STORE_STALL_MAX, &mut contact).await.is_ok() {
-                    continue;
-                }
-
-                tracing::warn!("cut off from the store: ending watches until it answers again");
-                self.inner.is_cut_off.send_replace(true);
-                contact.await;
-                tracing::info!("the store answers again");
-                self.inner.is_cut_off.send_replace(false);
+                self.await_contact(limits::STORE_STALL_MAX).await;
             }
         };
         shutdown.run_until_cancelled(following).await;
+    }
+
+    /// Waits until a read succeeds. After `patience`, the server counts as cut off until then.
+    pub(crate) async fn await_contact(&self, patience: Duration) {
+        let mut contact = Box::pin(self.await_read());
+        if timeout(patience, &mut contact).await.is_ok() {
+            return;
+        }
+
+        tracing::warn!("cut off from the store: ending watches until it answers again");
+        self.inner.is_cut_off.send_replace(true);
+        contact.await;
+
+        tracing::info!("the store answers again");
+        self.inner.is_cut_off.send_replace(false);
     }
 
     async fn await_read(&self) {

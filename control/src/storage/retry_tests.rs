@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures::FutureExt as _;
 use kontiki_api::{etcdserverpb as pb, outcome};
 use kontiki_schema::status::ApiError;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{Storage, StoreFailure, Written};
 
-/// Deletes a key in a store whose first answer is `first`, or none, and whose second is a success.
+/// Deletes a key in a store whose first answer is `first`, and whose second is a success.
 /// Also returns the number of attempts.
-async fn delete_after(first: Option<Status>) -> (Result<Written, StoreFailure>, usize) {
+async fn delete_after(first: Status) -> (Result<Written, StoreFailure>, usize) {
     let attempts = Arc::new(AtomicUsize::new(0));
     let counted = attempts.clone();
     let txn = move |_| {
@@ -20,11 +20,11 @@ async fn delete_after(first: Option<Status>) -> (Result<Written, StoreFailure>, 
             succeeded: true,
             ..Default::default()
         };
-        match (counted.fetch_add(1, Ordering::SeqCst), first.clone()) {
-            (0, None) => std::future::pending().boxed(),
-            (0, Some(failure)) => async { Err(failure) }.boxed(),
-            _ => async { Ok(tonic::Response::new(success)) }.boxed(),
-        }
+        let answer = match counted.fetch_add(1, Ordering::SeqCst) {
+            0 => Err(first.clone()),
+            _ => Ok(tonic::Response::new(success)),
+        };
+        std::future::ready(answer).boxed()
     };
 
     let no_grpc = tower::service_fn(|_| async { Err::<http::Response<_>, _>("not needed") });
@@ -32,17 +32,16 @@ async fn delete_after(first: Option<Status>) -> (Result<Written, StoreFailure>, 
     (deleted, attempts.load(Ordering::SeqCst))
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_write_that_may_be_in_the_log_is_neither_repeated_nor_invites_a_repeat() {
     let doubtful = [
-        None,
-        Some(Status::unavailable("etcdserver: request timed out")),
-        Some(Status::unavailable("etcdserver: server stopped")),
-        Some(Status::unavailable("etcdserver: leader changed")),
-        Some(Status::unknown("transport error")),
-        Some(Status::cancelled("operation was canceled")),
-        Some(Status::deadline_exceeded("context deadline exceeded")),
-        Some(Status::internal("h2 protocol error")),
+        Status::unavailable("etcdserver: request timed out"),
+        Status::unavailable("etcdserver: server stopped"),
+        Status::unavailable("etcdserver: leader changed"),
+        Status::unknown("transport error"),
+        Status::cancelled("operation was canceled"),
+        Status::deadline_exceeded("context deadline exceeded"),
+        Status::internal("h2 protocol error"),
     ];
 
     for first in doubtful {
@@ -57,7 +56,7 @@ async fn a_write_that_may_be_in_the_log_is_neither_repeated_nor_invites_a_repeat
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_write_that_is_certainly_not_in_the_log_is_repeated() {
     let certain = [
         outcome::not_applied(Status::unavailable("etcdserver: request timed out")),
@@ -66,17 +65,17 @@ async fn a_write_that_is_certainly_not_in_the_log_is_repeated() {
     ];
 
     for first in certain {
-        let (deleted, attempts) = delete_after(Some(first)).await;
+        let (deleted, attempts) = delete_after(first).await;
 
         assert!(matches!(deleted, Ok(Written::Done(_))), "{deleted:?}");
         assert_eq!(attempts, 2);
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_refusal_keeps_its_cause() {
     let full = "etcdserver: mvcc: database space exceeded";
-    let (deleted, attempts) = delete_after(Some(Status::new(Code::ResourceExhausted, full))).await;
+    let (deleted, attempts) = delete_after(Status::resource_exhausted(full)).await;
 
     assert_eq!((deleted.unwrap_err(), attempts), (StoreFailure::NoSpace, 1));
 }

@@ -41,7 +41,8 @@ impl WatchCache {
     /// Runs until `shutdown`.
     pub(crate) async fn feed(self: Arc<Self>, shutdown: CancellationToken) {
         let _ended = EndGuard(&self);
-        let feeding = futures::future::join(self.follow_forever(), self.detect_stalls());
+        let stalls = self.detect_stalls(limits::STORE_STALL_MAX);
+        let feeding = futures::future::join(self.follow_forever(), stalls);
         shutdown.run_until_cancelled(feeding).await;
     }
 

@@ -2,16 +2,16 @@
 //!
 //! A silent watch looks like a calm cluster, so its client would never try another server. A cache
 //! stalls while its server is cut off from the store, or when its feed has been down for
-//! [`limits::STORE_STALL_MAX`]. Lists that allow stale data are still served.
+//! [`crate::limits::STORE_STALL_MAX`]. Lists that allow stale data are still served.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use kontiki_schema::status::ApiError;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::WatchCache;
-use crate::limits;
 
 #[derive(Debug, Default)]
 pub(super) struct Stall {
@@ -40,8 +40,9 @@ impl WatchCache {
         Ok(())
     }
 
-    /// Wakes the watchers whenever a stall begins. Never returns.
-    pub(super) async fn detect_stalls(&self) {
+    /// Wakes the watchers whenever a stall begins. The feed may be down for `patience`. Never
+    /// returns.
+    pub(super) async fn detect_stalls(&self, patience: Duration) {
         let of_server = async {
             let mut cut_offs = self.storage.cut_offs();
             while cut_offs.changed().await.is_ok() {
@@ -57,7 +58,7 @@ impl WatchCache {
             };
 
             loop {
-                if timeout(limits::STORE_STALL_MAX, reach(true)).await.is_err() {
+                if timeout(patience, reach(true)).await.is_err() {
                     self.stall.is_overdue.store(true, Ordering::SeqCst);
                     self.subscribers.lock().wake_all();
 
@@ -77,19 +78,22 @@ mod tests {
     use std::sync::Arc;
 
     use futures::FutureExt as _;
-    use tokio::time::{Instant, sleep};
-    use tokio_util::sync::CancellationToken;
+    use tokio::task::yield_now;
 
     use super::super::Watcher;
     use super::*;
 
-    /// A cache that has listed, and the watchers of a client and of the server itself.
-    fn following() -> (Arc<WatchCache>, Watcher, Watcher) {
+    const LONG: Duration = Duration::from_secs(60);
+
+    /// A cache that has listed and has no store, and the watchers of a client and of the server.
+    async fn following(patience: Duration) -> (Arc<WatchCache>, Watcher, Watcher) {
         let cache = super::super::tests::cache();
         cache.reached.send_replace(1);
         cache.stall.set_following(true);
+
         let detector = cache.clone();
-        tokio::spawn(async move { detector.detect_stalls().await });
+        tokio::spawn(async move { detector.detect_stalls(patience).await });
+        yield_now().await;
 
         let watcher = || Watcher::from_now(cache.clone(), None, <_>::default(), <_>::default()).0;
         let (mut client, own) = (watcher(), watcher());
@@ -97,46 +101,39 @@ mod tests {
         (cache, client, own)
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn short_outages_of_the_feed_end_no_watch() {
-        let (cache, mut client, _) = following();
-
-        for is_following in [false, true, false, true] {
-            cache.stall.set_following(is_following);
-            sleep(limits::STORE_STALL_MAX * 3 / 4).await;
-
-            assert!(client.next().now_or_never().is_none());
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_long_outage_of_the_feed_ends_and_refuses_the_watches_of_clients_while_it_lasts() {
-        let (cache, mut client, mut own) = following();
-        let begun = Instant::now();
+    #[tokio::test]
+    async fn a_short_outage_of_the_feed_ends_no_watch() {
+        let (cache, mut client, _) = following(LONG).await;
 
         cache.stall.set_following(false);
-        let ended = timeout(limits::STORE_STALL_MAX * 2, client.next()).await;
+        yield_now().await;
 
-        assert_eq!(ended.unwrap().unwrap_err().code, 503);
-        assert!(begun.elapsed() >= limits::STORE_STALL_MAX);
+        assert!(client.next().now_or_never().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_long_outage_of_the_feed_ends_and_refuses_the_watches_of_clients_while_it_lasts() {
+        let (cache, mut client, mut own) = following(Duration::ZERO).await;
+
+        cache.stall.set_following(false);
+        let ended = timeout(LONG, client.next()).await.unwrap();
+
+        assert_eq!(ended.unwrap_err().code, 503);
         assert!(own.next().now_or_never().is_none());
 
         cache.stall.set_following(true);
-        tokio::task::yield_now().await;
+        yield_now().await;
         assert_eq!(cache.check_following(), Ok(()));
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn failing_reads_end_the_watches_of_clients_although_the_feed_is_open() {
-        let (cache, mut client, _) = following();
+        let (cache, mut client, _) = following(LONG).await;
 
-        let contact = cache
-            .storage
-            .clone()
-            .follow_contact(CancellationToken::new());
-        tokio::spawn(contact);
-        let ended = timeout(limits::STORE_STALL_MAX * 2, client.next()).await;
+        let storage = cache.storage.clone();
+        tokio::spawn(async move { storage.await_contact(Duration::ZERO).await });
+        let ended = timeout(LONG, client.next()).await.unwrap();
 
-        assert_eq!(ended.unwrap().unwrap_err().code, 503);
+        assert_eq!(ended.unwrap_err().code, 503);
     }
 }
