@@ -10,6 +10,11 @@ use crate::{programs, setup};
 
 /// Newest first. A commit cannot name itself, so the commit after a release adds it.
 const RELEASES: &[Release] = &[
+    // Its program reports 0.5.0-dev.
+    Release {
+        number: "0.5.0",
+        commit: "3d2a95cc",
+    },
     // Its program reports 0.4.0-dev.
     Release {
         number: "0.4.0",
