@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use kontiki_rules::text::escaped;
 use kube::Client;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::kubeconfig::{self, Chosen};
+use crate::retries;
 
 /// Longer than a server holds a request for the next change.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,10 +42,7 @@ impl Access {
             .namespace
             .clone()
             .unwrap_or_else(|| config.default_namespace.clone());
-        Ok((
-            Client::try_from(config).context("invalid kubeconfig")?,
-            namespace,
-        ))
+        Ok((retries::client(config)?, namespace))
     }
 }
 

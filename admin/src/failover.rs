@@ -25,7 +25,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::net;
+use crate::{net, retries};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Added to that interval while no client is connected and all servers are healthy.
@@ -222,7 +222,7 @@ impl Server {
     fn new(address: &str, config: &kube::Config) -> Result<Rc<Self>> {
         let mut config = config.clone();
         config.cluster_url = format!("https://{address}").parse()?;
-        let client = config.try_into().context("invalid kubeconfig")?;
+        let client = retries::client(config)?;
         Ok(Rc::new(Self {
             address: address.to_owned(),
             client,

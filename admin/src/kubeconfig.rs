@@ -12,6 +12,7 @@ use kontiki_rules::text::escaped;
 use kube::config::{Cluster, KubeConfigOptions, Kubeconfig};
 
 use crate::layout::SERVER_DIR;
+use crate::retries;
 
 /// Names a cluster of `kontiki dev`, like `--cluster`.
 pub const DEV_VARIABLE: &str = "KONTIKI_DEV_CLUSTER";
@@ -218,7 +219,7 @@ impl Chosen {
     }
 
     pub async fn client(&self) -> Result<kube::Client> {
-        kube::Client::try_from(self.config().await?).context("invalid kubeconfig")
+        retries::client(self.config().await?)
     }
 
     /// Names the cluster that a command is about to change.

@@ -30,6 +30,7 @@ pub mod manifest;
 pub mod net;
 pub mod plan;
 pub mod quota;
+pub mod retries;
 pub mod sources;
 pub mod stopped;
 pub mod text;

@@ -16,8 +16,8 @@ use rustix::fs::{AtFlags, CWD, FlockOperation, StatxAttributes, StatxFlags, floc
 use rustix::process::Pid;
 
 use crate::etcd::{self, Access, Connection};
-use crate::kubeconfig;
 use crate::layout::SERVER_DIR;
+use crate::{kubeconfig, retries};
 
 /// The server writes these into its data directory.
 pub const ETCDCTL_ENV: &str = "etcdctl.env";
@@ -177,7 +177,7 @@ impl Server {
     }
 
     pub async fn api(&self) -> Result<kube::Client> {
-        kube::Client::try_from(self.api_config().await?).context("invalid kubeconfig")
+        retries::client(self.api_config().await?)
     }
 
     fn absent(&self, file: &Path) -> String {

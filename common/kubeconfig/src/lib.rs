@@ -33,6 +33,8 @@ pub fn read(path: impl AsRef<Path>) -> Result<Kubeconfig, std::io::Error> {
     })
 }
 
+/// A client with these settings repeats no request.
+///
 /// # Errors
 /// If the selected context is incomplete, or its cluster asks for a proxy.
 pub async fn direct(
@@ -50,6 +52,9 @@ pub async fn direct(
     }
 
     let mut config = kube::Config::from_custom_kubeconfig(file, options).await?;
+    // `kube` would repeat a write after a 504, although that write may have taken effect.
+    config.default_retry = false;
+
     match config.proxy_url.take() {
         Some(url) if url != PLACEHOLDER => Err(Error::Proxy),
         _ => Ok(config),

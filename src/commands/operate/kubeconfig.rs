@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::Node;
-use kontiki_admin::net;
+use kontiki_admin::{net, retries};
 use kube::api::{Api, ListParams};
 use kube::config::KubeConfigOptions;
 
@@ -67,7 +67,7 @@ pub async fn ready_nodes(path: &Path, servers: usize) -> Result<usize> {
             ..KubeConfigOptions::default()
         };
         let config = kontiki_kubeconfig::direct(file.clone(), &options).await?;
-        let client = kube::Client::try_from(config)?;
+        let client = retries::client(config)?;
         client
             .request_text(http::Request::get("/readyz").body(Vec::new())?)
             .await?;

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::{Endpoints, Secret};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kontiki_admin::text::titled_table;
-use kontiki_admin::{kubeconfig, net};
+use kontiki_admin::{kubeconfig, net, retries};
 use kontiki_auth::join_token::{NAMESPACE, SECRET_TYPE, StoredToken, object_name};
 use kontiki_auth::pki::pem::{Fingerprint, fingerprint};
 use kontiki_control::join::{JoinToken, Role};
@@ -60,7 +60,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         }
 
         let config = cluster.config().await?;
-        let client = kube::Client::try_from(config.clone()).context("invalid kubeconfig")?;
+        let client = retries::client(config.clone())?;
         match &arguments.command {
             Command::Create {
                 role,

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use futures::future::OptionFuture;
 use kontiki_admin::layout::{AGENT, SERVER};
-use kontiki_admin::{kubeconfig, local, net};
+use kontiki_admin::{kubeconfig, local, net, retries};
 use kontiki_control::join::{JoinToken, Role};
 use kontiki_data_dir::durable;
 use kontiki_node_agent::agent::is_shutting_down;
@@ -235,7 +235,7 @@ impl Up<'_> {
         let issue = async || {
             let config = self.local_access(self.admin_kubeconfig()).await?;
             let authority = token::authority(&config)?;
-            let client = kube::Client::try_from(config)?;
+            let client = retries::client(config)?;
             token::issue(
                 &client,
                 authority,
@@ -265,7 +265,7 @@ impl Up<'_> {
     async fn is_locked_out(&self, credentials: &Path) -> bool {
         self.server.reached(State::Ready).await;
         let answers = async |file: PathBuf| -> Result<()> {
-            kube::Client::try_from(self.local_access(file).await?)?
+            retries::client(self.local_access(file).await?)?
                 .list_core_api_versions()
                 .await?;
             Ok(())

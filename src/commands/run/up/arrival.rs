@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Node;
+use kontiki_admin::retries;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
@@ -64,7 +65,7 @@ impl Up<'_> {
             let config = self.local_access(self.admin_kubeconfig()).await?;
             anyhow::Ok(Invitation {
                 authority: token::authority(&config)?,
-                client: kube::Client::try_from(config)?,
+                client: retries::client(config)?,
                 url: url.to_owned(),
                 servers_run_pods: true,
             })
@@ -92,7 +93,7 @@ impl Up<'_> {
     async fn try_arrival(&self) -> Result<Option<String>> {
         let name = node_agent::node_name_in(&self.agent_credentials())?;
         let config = self.local_access(self.admin_kubeconfig()).await?;
-        let nodes = Api::<Node>::all(kube::Client::try_from(config)?);
+        let nodes = Api::<Node>::all(retries::client(config)?);
         let node = nodes.get_opt(&name).await?;
         let Some(node) = node.filter(|node| NodeRow::of(node).is_ready) else {
             return Ok(None);
