@@ -65,6 +65,11 @@ impl Failure {
     pub fn is_passing(&self) -> bool {
         self.code.is_none_or(|code| code >= 500 || code == 429)
     }
+
+    /// Whether a write that has failed like this may have taken effect, or still may.
+    pub fn is_outcome_unknown(&self) -> bool {
+        matches!(self.code, None | Some(500 | 504))
+    }
 }
 
 impl From<kube::Error> for Failure {

@@ -39,7 +39,7 @@ pub async fn preview_deletion(
 
 /// Goes on after a refusal, and stops when no server answers. Tells `report` of each step.
 ///
-/// Returns how many steps remain undone.
+/// Returns how many steps are not known to be done.
 pub async fn carry_out(
     client: &Client,
     steps: &[Step],
@@ -62,14 +62,27 @@ pub async fn carry_out(
     remaining
 }
 
+/// A repeat is harmless: the server refuses a step whose object has changed since its preview.
 async fn take(client: &Client, step: &Step) -> Result<Undo, Failure> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
+    let mut is_in_doubt = false;
     loop {
-        match api::post(client, STEP_PATH, step).await {
-            Err(why) if is_retryable(&why) && Instant::now() < deadline => {
-                sleep(RETRY_INTERVAL).await
-            }
-            result => return result,
+        let why = match api::post(client, STEP_PATH, step).await {
+            Ok(undo) => return Ok(undo),
+            Err(why) => why,
+        };
+
+        if is_retryable(&why) && Instant::now() < deadline {
+            is_in_doubt |= why.is_outcome_unknown();
+            sleep(RETRY_INTERVAL).await;
+        } else if is_in_doubt && !why.is_outcome_unknown() {
+            // The change that the server objects to may be that of the earlier attempt.
+            return Err(Failure {
+                code: Some(http::StatusCode::GATEWAY_TIMEOUT.as_u16()),
+                message: format!("one attempt got no answer, and then: {}", why.message),
+            });
+        } else {
+            return Err(why);
         }
     }
 }
@@ -87,5 +100,61 @@ pub fn verb(undo: &Undo) -> &'static str {
     }
 }
 
+/// What a failed undo means for its object, as the predicate of a sentence.
+pub fn verdict(why: &Failure) -> &'static str {
+    if why.is_outcome_unknown() {
+        "may or may not be restored"
+    } else {
+        "is not restored"
+    }
+}
+
 pub const HIDDEN_NOTE: &str =
     "There are other changes of that time that you may not read. They stay.";
+
+#[cfg(test)]
+mod tests {
+    use kube::client::Body;
+    use serde_json::json;
+
+    use super::*;
+
+    /// The verdict on a step whose attempts get these codes. `None` is a broken connection.
+    async fn verdict_after(codes: &'static [Option<u16>]) -> &'static str {
+        let mut codes = codes.iter();
+        let server = tower::service_fn(move |_: http::Request<Body>| {
+            let response = codes.next().unwrap().map(|code| {
+                let status = json!({"status": "Failure", "code": code, "message": "no"});
+                let body = Body::from(status.to_string().into_bytes());
+                http::Response::builder().status(code).body(body).unwrap()
+            });
+            std::future::ready(response.ok_or("connection reset"))
+        });
+        let step = Step {
+            subject: Subject {
+                resource: "configmaps".to_owned(),
+                namespace: "a".to_owned(),
+                name: "site".to_owned(),
+            },
+            versions: vec![2],
+            basis: 2,
+        };
+
+        let failure = take(&Client::new(server, "a"), &step).await.err();
+        verdict(&failure.unwrap())
+    }
+
+    #[tokio::test]
+    async fn a_step_that_may_have_taken_effect_is_not_reported_as_failed() {
+        for codes in [&[Some(500)][..], &[Some(504)], &[None, Some(409)]] {
+            let verdict = verdict_after(codes).await;
+            assert_eq!(verdict, "may or may not be restored", "{codes:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_step_that_was_only_refused_is_reported_as_failed() {
+        let verdict = verdict_after(&[Some(503), Some(409)]).await;
+        assert_eq!(verdict, "is not restored");
+    }
+}

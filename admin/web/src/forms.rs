@@ -35,10 +35,7 @@ pub(super) async fn act(State(app): State<Arc<App>>, uri: Uri, body: Bytes) -> R
     };
     match done {
         Ok(()) => Redirect::to(&target.link()).into_response(),
-        Err(why) => respond(
-            &app,
-            &Page::refusal("Nothing was changed", &why, &target.link()),
-        ),
+        Err(why) => respond(&app, &Page::failed_write(&why, &target.link())),
     }
 }
 
@@ -101,6 +98,10 @@ pub(super) async fn confirm_undo(State(app): State<Arc<App>>, uri: Uri) -> Respo
     match api::post(&app.client, UNDO_PATH, &request).await {
         Ok(_) if request.basis.is_some() => {
             Redirect::to(&history::link(&request.subject)).into_response()
+        }
+        Err(why) if request.basis.is_some() && why.is_outcome_unknown() => {
+            let back = history::link(&request.subject);
+            respond(&app, &Page::failed_write(&why, &back))
         }
         result => respond(&app, &history::undo_page(&request, &result)),
     }

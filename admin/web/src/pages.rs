@@ -187,6 +187,15 @@ impl Page {
         )
     }
 
+    pub(super) fn failed_write(why: &Failure, back: &str) -> Self {
+        let title = if why.is_outcome_unknown() {
+            "The change may or may not have been made"
+        } else {
+            "Nothing was changed"
+        };
+        Self::refusal(title, why, back)
+    }
+
     fn fixed(status: StatusCode, section: &'static str, title: &str, content: &Markup) -> Self {
         let content = html! { h1 { (title) } (content) };
         Self {
@@ -260,5 +269,21 @@ fn frame(title: &str, navigation: &Markup, main: &Markup) -> Markup {
                 (main)
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refused_write_is_said_to_have_changed_nothing() {
+        let says_unchanged = |code| {
+            let message = String::new();
+            Page::failed_write(&Failure { code, message }, "/").title == "Nothing was changed"
+        };
+
+        let codes = [Some(403), Some(503), Some(500), Some(504), None];
+        assert_eq!(codes.map(says_unchanged), [true, true, false, false, false]);
     }
 }

@@ -140,8 +140,16 @@ fn undo_object(arguments: &Arguments, runtime: &Runtime, cluster: &Chosen) -> Re
     request.basis = Some(preview.basis);
     // The server may have closed the first connection while the user was thinking.
     let client = runtime.block_on(cluster.client())?;
-    let _: Undo = runtime.block_on(api::post(&client, history::UNDO_PATH, &request))?;
-    print(format!("{} is restored.\n", title(&preview)));
+    let title = title(&preview);
+    match runtime.block_on(api::post::<Undo>(&client, history::UNDO_PATH, &request)) {
+        Ok(_) => print(format!("{title} is restored.\n")),
+        Err(why) if why.is_outcome_unknown() => bail!(
+            "{title} {}: {why}\nSee `kontiki history` before you repeat the command: a second undo \
+             reapplies the change.",
+            undo::verdict(&why)
+        ),
+        Err(why) => return Err(why.into()),
+    }
     Ok(())
 }
 
@@ -182,14 +190,22 @@ fn recover(
     let client = runtime.block_on(cluster.client())?;
     let (steps, undos): (Vec<Step>, Vec<Undo>) = recovery.steps.iter().cloned().unzip();
     let mut titles = undos.iter().map(title);
+    let mut is_in_doubt = false;
     let remaining = runtime.block_on(undo::carry_out(&client, &steps, |_, result| {
         let title = titles.next().unwrap_or_default();
+        is_in_doubt |= result.is_err_and(api::Failure::is_outcome_unknown);
         match result {
             Ok(()) => print(format!("{title} is restored.\n")),
-            Err(why) => eprintln!("{title} is not restored: {why}"),
+            Err(why) => eprintln!("{title} {}: {why}", undo::verdict(why)),
         }
     }));
 
+    if is_in_doubt {
+        bail!(
+            "up to {remaining} of {count} are not restored; see `kontiki history`, and repeat the \
+             command if any is missing"
+        );
+    }
     if remaining > 0 {
         bail!("{remaining} of {count} are not restored; repeat the command to go on");
     }

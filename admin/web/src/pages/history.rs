@@ -286,13 +286,15 @@ pub(crate) fn incomplete_page(
     failures: &[(Subject, Failure)],
 ) -> Page {
     let content = html! {
-        @for (failed, why) in failures { p.notice.bad { (title(&failed.resource, failed)) ": " (why.message) } }
+        @for (failed, why) in failures {
+            p.notice.bad { (title(&failed.resource, failed)) " " (undo::verdict(why)) ": " (why.message) }
+        }
         p { a.button href=(link_to("/undo", subject, &[])) { "Try the rest again…" } }
     };
     Page::fixed(
         StatusCode::CONFLICT,
         "History",
-        &format!("Not restored: {remaining}"),
+        &format!("Left to restore: {remaining}"),
         &content,
     )
 }
