@@ -183,7 +183,7 @@ impl<'a> Writer<'a> {
     async fn put(&self, copy: &Object, action: Action) -> anyhow::Result<Object> {
         if action == Action::Create {
             match self.store(copy, None).await {
-                // The namespace has got its default account, or an earlier try has arrived.
+                // The namespace has got its default account, or an earlier run's write has arrived.
                 Err(error) if refusal(&error).is_some_and(|it| it.is_already_exists()) => {}
                 result => return result,
             }
@@ -289,12 +289,15 @@ fn encoded(name: &str) -> String {
 }
 
 /// Repeats an attempt after a conflict with a controller, and while the server is busy.
+///
+/// A write that may have taken effect is left to the next run. A repeated creation of a Service
+/// would be refused the addresses of its own copy, and give them up.
 async fn retry<T, F>(attempt: impl Fn() -> F) -> anyhow::Result<T>
 where
     F: Future<Output = anyhow::Result<T>>,
 {
     let may_pass = |error: &anyhow::Error| {
-        refusal(error).is_some_and(|status| matches!(status.code, 409 | 429 | 503 | 504))
+        refusal(error).is_some_and(|status| matches!(status.code, 409 | 429 | 503))
     };
 
     for count in 1..ATTEMPTS_MAX {
@@ -321,4 +324,28 @@ fn give_up_addresses(service: &mut Object, error: &anyhow::Error) -> bool {
         println!("{}", escaped(&format!("{} {change}", service.key())));
     }
     !changes.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::super::Refusal;
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_write_without_effect_is_repeated() {
+        for (code, expected) in [(409, 2), (500, 1), (504, 1)] {
+            let attempts = Cell::new(0);
+            let attempt = || async {
+                if attempts.replace(attempts.get() + 1) > 0 {
+                    return Ok(());
+                }
+                Err(Refusal(kube::core::Status::failure("", "").with_code(code)).into())
+            };
+
+            let _ = retry(attempt).await;
+            assert_eq!(attempts.get(), expected, "{code}");
+        }
+    }
 }
