@@ -90,6 +90,34 @@ fn group_names(client: &Client) -> Vec<String> {
 }
 
 #[test]
+fn a_write_that_the_other_server_has_not_answered_invites_no_retry() {
+    let cluster = Cluster::start(false);
+    let client = Client::of(&cluster);
+    let server = Server::start_as("extension.default.svc", Ipv4Addr::LOCALHOST.into());
+    let service = api_service(
+        "v1.shop.example.com",
+        (100, 20),
+        server.port,
+        &server.certificate,
+    );
+    server.answer_by_head(|head, _| {
+        assert!(head.method.is_safe(), "crashing, as the test wants");
+        json!({"kind": "APIResourceList", "groupVersion": format!("{GROUP}/v1"), "resources": []})
+    });
+    client.create("/api/v1/namespaces/default/services", &alias());
+    client.create(API_SERVICES, &service);
+    await_available(&cluster, &client, "v1.shop.example.com", "True");
+
+    let (code, answer) = client.send("POST", &format!("/apis/{GROUP}/v1/widgets"), "{}");
+
+    assert!(
+        code == 503 && answer.contains("peer closed connection"),
+        "{code} {answer}"
+    );
+    assert!(!answer.contains("retryAfterSeconds"), "{answer}");
+}
+
+#[test]
 fn other_servers_are_discovered_explained_and_asked_unless_they_hang() {
     let cluster = Cluster::start(false);
     let kubectl = cluster.kubectl();

@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::backends::Backends;
 use super::backends::outgoing::{Destination, OutgoingError};
+use super::backends::pod_stream::{unanswered, unreachable};
 use super::route::{ResourcePath, Route};
 use super::{Call, HandlerResult};
 use crate::apiserver::api::Api;
@@ -139,7 +140,7 @@ impl Aggregator {
         body: Body,
     ) -> HandlerResult {
         if let Some(Err(why)) = &service.checked {
-            return Err(unavailable(why));
+            return Err(unreachable(why));
         }
 
         let path = call.uri.path_and_query().map_or("/", |path| path.as_str());
@@ -153,9 +154,9 @@ impl Aggregator {
         request.headers_mut().remove(AUTHORIZATION);
         name_user(request.headers_mut(), &call.user)?;
 
-        let destination = service.destination().map_err(unavailable)?;
+        let destination = service.destination().map_err(unreachable)?;
         let response = self.backends.send_out(&destination, request).await;
-        reject_redirect(response.map_err(unavailable)?.map(Body::new))
+        reject_redirect(response.map_err(unanswered)?.map(Body::new))
     }
 }
 
@@ -167,10 +168,6 @@ fn reject_redirect(response: Response<Body>) -> HandlerResult {
         return Err(ApiError::new(502, "InternalError", why));
     }
     Ok(response)
-}
-
-fn unavailable(why: impl std::fmt::Display) -> ApiError {
-    ApiError::unavailable(format!("error trying to reach service: {why}"), 1)
 }
 
 /// Replaces the headers that name the user. A client must not choose them.

@@ -86,6 +86,13 @@ pub(crate) fn unreachable(why: impl std::fmt::Display) -> ApiError {
     ApiError::unavailable(format!("error trying to reach service: {why}"), 1)
 }
 
+/// The failure of a request that the other server may have carried out. It has no `Retry-After`,
+/// with which clients would send the request again.
+pub(crate) fn unanswered(why: impl std::fmt::Display) -> ApiError {
+    let message = format!("error trying to reach service: {why}");
+    ApiError::new(503, "ServiceUnavailable", message)
+}
+
 /// The bytes of the only port of a port-forward.
 fn forwarded_port(socket: Socket) -> Box<dyn Io> {
     let (sink, messages) = futures::StreamExt::split(socket);

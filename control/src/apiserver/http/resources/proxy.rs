@@ -28,7 +28,7 @@ use super::Resources;
 use super::connect::is_upgrade;
 use crate::apiserver::api::ObjectKey;
 use crate::apiserver::http::backends::agents;
-use crate::apiserver::http::backends::pod_stream::unreachable;
+use crate::apiserver::http::backends::pod_stream::{unanswered, unreachable};
 use crate::apiserver::http::{Call, HandlerResult};
 use crate::limits;
 
@@ -278,7 +278,7 @@ async fn exchange(
     } else {
         send_once(stream, request).await
     };
-    sent.map_err(unreachable)
+    sent.map_err(unanswered)
 }
 
 /// The backend's response, with links that lead through the proxy.
@@ -317,7 +317,7 @@ async fn respond(response: Response<Incoming>, links: &Links) -> HandlerResult {
     let page = Limited::new(body, limits::PROXIED_PAGE_SIZE_MAX)
         .collect()
         .await
-        .map_err(unreachable)?
+        .map_err(unanswered)?
         .to_bytes();
     let page = match std::str::from_utf8(&page) {
         Ok(text) => html::rewrite(text, |link| links.rewrite(link)).into(),
