@@ -142,7 +142,8 @@ pub enum Failure {
     /// A user may not do what a controller would do in its place.
     #[error("not allowed: {0}")]
     NotAllowed(String),
-    /// The API rejected the request; a retry needs a change first.
+    /// The API answered with another error; a retry usually needs a change first. A 500 comes from
+    /// a webhook that is down, but also from a write that may have been applied.
     #[error("{message}")]
     Rejected {
         code: u16,
@@ -155,6 +156,14 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// Whether the write may have been applied, or still may be.
+    pub fn is_outcome_unknown(&self) -> bool {
+        matches!(
+            self,
+            Self::NoResponse(_) | Self::Rejected { code: 500.., .. }
+        )
+    }
+
     /// Whether a stale cache caused the failure. It is then retried quickly, and not reported as an
     /// error.
     pub fn is_stale_cache(&self) -> bool {

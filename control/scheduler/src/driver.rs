@@ -233,6 +233,11 @@ impl Driver {
     }
 
     fn decide_on(&mut self, pod: Arc<Pod>) {
+        // The pod still has room if the outcome of its last binding is unknown.
+        if self.view.displace(&pod.key()) {
+            self.queue.cluster_changed(self.clock.now());
+        }
+
         if self.needs_devices(&pod) {
             return self.decide_with_devices(pod);
         }
@@ -467,8 +472,9 @@ impl Driver {
                 let Some(current) = self.current(pod) else {
                     return;
                 };
-                // Another scheduler may have bound the pod, as shown by the watch.
-                if pods::node_name(current).is_none() {
+                // Another scheduler may have bound the pod, as shown by the watch. If this binding
+                // may have done so, the pod keeps its room until its next attempt.
+                if pods::node_name(current).is_none() && !failure.is_outcome_unknown() {
                     self.view.displace(&key);
                     self.queue.cluster_changed(self.clock.now());
                 }
@@ -580,7 +586,7 @@ impl Driver {
         tracing::debug!(%pod, %failure, "cannot write the status");
 
         // The next attempt writes it again. Node autoscalers wait for the condition.
-        if matches!(failure, Failure::Conflict(_) | Failure::NoResponse(_)) {
+        if matches!(failure, Failure::Conflict(_)) || failure.is_outcome_unknown() {
             self.queue.retry_early(pod, self.clock.now());
         }
     }

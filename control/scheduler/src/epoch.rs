@@ -72,8 +72,7 @@ impl Epoch {
             Failure::Conflict(message) | Failure::NotFound(message) => {
                 message.contains(&format!("leases.coordination.k8s.io {LEASE:?}"))
             }
-            Failure::NoResponse(_) | Failure::Rejected { code: 500.., .. } => true,
-            _ => false,
+            other => other.is_outcome_unknown(),
         }
     }
 }

@@ -120,8 +120,9 @@ impl Driver {
         if is_deleted || !is_ours(pod, &self.view.profiles) {
             self.queue.remove(&key);
             self.allocator.long_searches.remove(&key);
-            if self.waiting.remove(&key).is_some() && pods::node_name(pod).is_none() {
-                self.view.displace(&key);
+            self.waiting.remove(&key);
+            if pods::node_name(pod).is_none() && self.view.displace(&key) {
+                self.queue.cluster_changed(now);
             }
             return;
         }

@@ -65,9 +65,12 @@ mod tests {
     use std::convert::Infallible;
     use std::sync::Arc;
 
+    use kontiki_informers::action::Failure;
+    use kontiki_informers::cache::WatchEvent;
     use kontiki_informers::clock::Clock;
     use kontiki_informers::events;
     use kontiki_informers::events::EventRecorder;
+    use kontiki_informers::watched::Watched;
     use kube::client::Body;
     use serde_json::json;
 
@@ -95,14 +98,56 @@ mod tests {
         driver.binding = 1;
         driver.queue.binding_started("");
 
-        let gone = kontiki_informers::action::Failure::NotFound(String::new());
+        let gone = Failure::NotFound(String::new());
         driver.bound(&old, "node", Err(gone));
         assert!(driver.view.displace(&new.key()));
     }
 
+    fn internal_error() -> Failure {
+        Failure::Rejected {
+            code: 500,
+            reason: "InternalError".into(),
+            message: String::new(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_binding_that_may_have_committed_keeps_its_room_until_the_next_attempt() {
+        let pod: Arc<Pod> = serde_json::from_value(json!({"metadata": {"name": "p"}})).unwrap();
+        let after = |failure| {
+            let (mut driver, _) = driver();
+            driver.pods.feed(WatchEvent::Apply(Arc::clone(&pod)));
+            driver.view.place(&pod, "node");
+            driver.binding = 1;
+            driver.queue.binding_started("");
+            driver.bound(&pod, "node", Err(failure));
+            driver
+        };
+        let has_room = |mut driver: Driver| driver.view.displace(&pod.key());
+
+        assert!(!has_room(after(Failure::Conflict(String::new()))));
+        assert!(has_room(after(Failure::NoResponse(String::new()))));
+        assert!(has_room(after(internal_error())));
+
+        let mut retried = after(internal_error());
+        retried.decide_on(Arc::clone(&pod));
+        assert!(!has_room(retried));
+
+        let mut terminating = after(internal_error());
+        let metadata = json!({"name": "p", "resourceVersion": "2", "deletionTimestamp": "2026-01-01T00:00:00Z"});
+        let deleted = serde_json::from_value(json!({"metadata": metadata})).unwrap();
+        terminating.feed(Watched::Pod(WatchEvent::Apply(deleted)));
+        assert!(!has_room(terminating));
+    }
+
     #[tokio::test]
     async fn a_pod_whose_status_was_not_written_is_retried_after_a_backoff() {
-        for lacks_claim in [false, true] {
+        let stale = Failure::Conflict(String::new());
+        for (lacks_claim, failure) in [
+            (false, stale.clone()),
+            (true, stale),
+            (false, internal_error()),
+        ] {
             let (mut driver, _) = driver();
             let key = kontiki_informers::resource::Key::new("a", "p");
             let now = driver.clock.now();
@@ -113,8 +158,7 @@ mod tests {
                 driver.queue.unschedulable(&key, driver.queue.cycle(), now);
             }
 
-            let stale = kontiki_informers::action::Failure::Conflict(String::new());
-            driver.status_written(&key, Err(stale));
+            driver.status_written(&key, Err(failure));
             let later = driver.clock.now() + crate::limits::BACKOFF_FIRST;
             assert_eq!(driver.queue.pop(later), Some(key));
         }
