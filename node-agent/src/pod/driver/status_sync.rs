@@ -141,6 +141,8 @@ impl StatusSync {
             }
             Err(ApiFailure::Unavailable(error)) => {
                 tracing::debug!(error, "cannot update a pod's status yet");
+                // The patch may have taken effect, so even the status before it must be sent.
+                self.accepted = None;
                 self.retry.failed(now);
                 Outcome::default()
             }
@@ -204,6 +206,19 @@ mod tests {
             now,
         );
         assert_eq!(sync.begin(status, now), None);
+    }
+
+    #[test]
+    fn a_status_that_returns_after_an_unanswered_patch_is_sent_again() {
+        let (mut sync, now) = (StatusSync::default(), Timestamp::UNIX_EPOCH);
+        let [first, second] = ["ErrImagePull", "ImagePullBackOff"].map(|it| json!({"reason": it}));
+        let unanswered = Err(ApiFailure::Unavailable(String::new()));
+        for (status, result) in [(first.clone(), Ok(())), (second, unanswered)] {
+            let patch = sync.begin(status, now).unwrap();
+            sync.complete(Saved { patch, result }, now);
+        }
+
+        assert_eq!(sync.begin(first.clone(), Timestamp::MAX), Some(first));
     }
 
     /// The runtime repeats unacknowledged exits after a restart of the agent.
