@@ -140,7 +140,7 @@ fn explore(stories: impl Iterator<Item = Story>, duration: Duration) {
     }
 
     let rate = f64::from(played) / started.elapsed().as_secs_f64();
-    println!("{played} stories, three times each; {rate:.1} a second");
+    println!("{played} stories, four times each; {rate:.1} a second");
     assert!(
         failed.is_empty(),
         "replay with `cargo xtask simulate --controllers --seed N`: {failed:?}"
@@ -159,7 +159,7 @@ fn find(bug: Bug) {
     panic!("{bug:?} is not found");
 }
 
-/// Plays a story three times.
+/// Plays a story four times.
 fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<(), String> {
     let mut expected = VecDeque::new();
     let mut world = World::new("without faults", Faults::default(), bug, timeline);
@@ -193,6 +193,15 @@ fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<
         // The remaining steps are compared in full, with what follows from this end. It may differ
         // in what shows only later, such as a deadline.
         expected = world.foresee(&story.steps[index + 1..], STEP)?;
+    }
+    expect_rest(world)?;
+
+    // A late write may undo a later one, which the controllers then repair. The pods that this
+    // replaces differ, so only the invariants are checked.
+    let faults = Faults::draw(story.seed).with_late_commits();
+    let mut world = World::new("with late commits", faults, bug, timeline);
+    for step in &story.steps {
+        world.play(step, STEP)?;
     }
     expect_rest(world)?;
 

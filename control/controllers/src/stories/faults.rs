@@ -34,6 +34,9 @@ pub(super) struct Faults {
     /// The probabilities, by [`Fault`].
     percent: [u64; 7],
     until: Timestamp,
+    /// Whether requests and answers are lost behind the API server, on their way to its store and
+    /// back. The server then answers 500, and a lost request still commits after that answer.
+    pub has_late_commits: bool,
 }
 
 impl Faults {
@@ -44,6 +47,13 @@ impl Faults {
         };
         faults.percent = [20, 6, 20, 4, 8, 2, 20].map(|percent| percent * faults.below(3));
         faults
+    }
+
+    pub(super) fn with_late_commits(self) -> Self {
+        Self {
+            has_late_commits: true,
+            ..self
+        }
     }
 
     pub(super) fn open_window(&mut self) {

@@ -30,6 +30,8 @@ const WARM_UP: Duration = Duration::from_secs(1);
 enum Input {
     Request(Term, Request, Reply),
     Answer(Reply, Answer),
+    /// A request takes effect, although it has been answered with an error.
+    LateCommit(Term, Request),
     Watched(Term, Watched),
     Relist(Term, &'static str),
     Stop(Term),
@@ -182,6 +184,7 @@ impl<'a> World<'a> {
                 Ok(object) => (200, object.to_string()),
                 Err(error) => (error.code, error.to_status().to_string()),
             })),
+            Input::LateCommit(term, request) => self.serve_unanswered(term, &request)?,
             Input::Watched(term, event) => {
                 if let Some(leader) = self.leaders.get(&term) {
                     leader.show(&event);
@@ -225,14 +228,19 @@ impl<'a> World<'a> {
             bug.alter_request(&mut request);
         }
 
-        let mut answer = Err(ApiError::timeout());
+        let mut answer = Err(if self.faults.has_late_commits {
+            ApiError::internal("the outcome is unknown")
+        } else {
+            ApiError::timeout()
+        });
         if self.faults.strikes(Fault::LostRequest) {
             self.log(Some(term), &format!("{request}: lost"));
-        } else if self.faults.strikes(Fault::LostAnswer) {
-            if let Ok(object) = self.serve(Some(term), &request)? {
-                self.trace.unanswered.push(object);
+            if self.faults.has_late_commits {
+                let delay = self.faults.pause() * 4;
+                self.after(delay, Input::LateCommit(term, request));
             }
-            self.log(Some(term), "loses that answer");
+        } else if self.faults.strikes(Fault::LostAnswer) {
+            self.serve_unanswered(term, &request)?;
         } else {
             answer = self.serve(Some(term), &request)?;
         }
@@ -245,6 +253,14 @@ impl<'a> World<'a> {
             let overlap = self.faults.pause() * 4;
             self.elect(overlap);
         }
+        Ok(())
+    }
+
+    fn serve_unanswered(&mut self, term: Term, request: &Request) -> Result<(), String> {
+        if let Ok(object) = self.serve(Some(term), request)? {
+            self.trace.unanswered.push(object);
+        }
+        self.log(Some(term), "loses that answer");
         Ok(())
     }
 
