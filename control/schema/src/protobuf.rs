@@ -15,7 +15,7 @@ use std::cell::Cell;
 
 use serde_json::{Map, Value};
 
-pub use encode::{encode, encode_event};
+pub use encode::{ListEncoder, encode, encode_event};
 
 use crate::Gvk;
 use crate::limits;

@@ -11,35 +11,87 @@ use super::MAGIC;
 use crate::Gvk;
 use crate::table::{Element, Field, Message, Shape, Simpler, Table};
 
+const META_GROUP: &str = "meta.k8s.io";
+const OBJECT_META: &str = "meta.v1.ObjectMeta";
+
 /// Encodes an object, or a list such as `PodList`, with its `k8s\0` envelope. `None` for a kind
 /// without protobuf, or if the object does not match its type.
 pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
-    let object = object.as_object()?;
-    let table = Table::get();
+    let members = object.as_object()?;
     let mut raw = Vec::new();
-    match (table.kind(gvk), gvk.kind.strip_suffix("List")) {
-        (Some(message), _) => fields(&mut raw, message, object, &[])?,
-        (None, _) if gvk.group == "meta.k8s.io" => raw = partial(object, gvk)?,
-        // Lists are not in the table. Each is {1: ListMeta, 2: items}.
-        (None, Some(item)) => {
-            let item = table.kind(&Gvk::new(&gvk.group, &gvk.version, item))?;
-            raw = metadata(1, "meta.v1.ListMeta", object)?;
-
-            let mut bytes = Vec::new();
-            for object in object
-                .get("items")
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten()
-            {
-                bytes.clear();
-                fields(&mut bytes, item, object.as_object()?, &[])?;
-                put_bytes(&mut raw, 2, &bytes);
-            }
+    let mut out = if let Some(message) = Table::get().kind(gvk) {
+        fields(&mut raw, message, members, &[])?;
+        envelope(gvk, raw.len())
+    } else if gvk.group == META_GROUP && gvk.kind == "PartialObjectMetadata" {
+        raw = metadata(1, OBJECT_META, members)?;
+        envelope(gvk, raw.len())
+    } else {
+        let list = ListEncoder::new(gvk)?;
+        for item in object["items"].as_array().into_iter().flatten() {
+            list.write_item(&mut raw, item)?;
         }
-        (None, None) => return None,
+        list.head(object, raw.len())?
+    };
+
+    out.extend_from_slice(&raw);
+    Some(out)
+}
+
+/// Encodes a list item by item. Lists are not in the table: each has a `ListMeta` and its items.
+#[derive(Debug)]
+pub struct ListEncoder {
+    gvk: Gvk,
+    metadata_tag: u16,
+    items_tag: u16,
+    /// `None` for `PartialObjectMetadata`, which is not in the table either.
+    item: Option<&'static Message>,
+}
+
+impl ListEncoder {
+    /// `gvk` is that of the list. `None` if it has no protobuf.
+    pub fn new(gvk: &Gvk) -> Option<Self> {
+        let item = match (gvk.group.as_str(), gvk.kind.strip_suffix("List")?) {
+            (META_GROUP, "PartialObjectMetadata") => None,
+            (group, kind) => Some(Table::get().kind(&Gvk::new(group, &gvk.version, kind))?),
+        };
+        let (metadata_tag, items_tag) = match (item, gvk.version.as_str()) {
+            (None, "v1beta1") => (2, 1),
+            _ => (1, 2),
+        };
+
+        Some(Self {
+            gvk: gvk.clone(),
+            metadata_tag,
+            items_tag,
+            item,
+        })
     }
 
+    /// All that comes before the items. `items_size` is what [`Self::write_item`] writes for all
+    /// of them. Of `list`, only the metadata is read.
+    pub fn head(&self, list: &Value, items_size: usize) -> Option<Vec<u8>> {
+        let metadata = metadata(self.metadata_tag, "meta.v1.ListMeta", list.as_object()?)?;
+        let mut out = envelope(&self.gvk, metadata.len() + items_size);
+        out.extend_from_slice(&metadata);
+        Some(out)
+    }
+
+    /// Appends an item. `None` if it does not match its type.
+    pub fn write_item(&self, out: &mut Vec<u8>, item: &Value) -> Option<()> {
+        let item = item.as_object()?;
+        let mut bytes = Vec::new();
+        match self.item {
+            Some(message) => fields(&mut bytes, message, item, &[])?,
+            None => bytes = metadata(1, OBJECT_META, item)?,
+        }
+
+        put_bytes(out, self.items_tag, &bytes);
+        Some(())
+    }
+}
+
+/// All that comes before a message of `size` bytes.
+fn envelope(gvk: &Gvk, size: usize) -> Vec<u8> {
     let api_version = if gvk.group.is_empty() {
         gvk.version.clone()
     } else {
@@ -51,29 +103,8 @@ pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
 
     let mut out = MAGIC.to_vec();
     put_bytes(&mut out, 1, &type_meta);
-    put_bytes(&mut out, 2, &raw);
-    Some(out)
-}
-
-/// `PartialObjectMetadata` and its list, which are not in the table either.
-fn partial(object: &Map<String, Value>, gvk: &Gvk) -> Option<Vec<u8>> {
-    const OBJECT_META: &str = "meta.v1.ObjectMeta";
-    let (metadata_tag, items_tag) = match (gvk.kind.as_str(), gvk.version.as_str()) {
-        ("PartialObjectMetadata", _) => return metadata(1, OBJECT_META, object),
-        ("PartialObjectMetadataList", "v1beta1") => (2, 1),
-        ("PartialObjectMetadataList", _) => (1, 2),
-        _ => return None,
-    };
-
-    let mut out = metadata(metadata_tag, "meta.v1.ListMeta", object)?;
-    for item in object.get("items")?.as_array()? {
-        put_bytes(
-            &mut out,
-            items_tag,
-            &metadata(1, OBJECT_META, item.as_object()?)?,
-        );
-    }
-    Some(out)
+    put_length(&mut out, 2, size);
+    out
 }
 
 /// The `metadata` of an object or a list, as the field `tag` of the type `message`.
@@ -112,9 +143,13 @@ fn put_number(out: &mut Vec<u8>, tag: u16, number: u64) {
     put_varint(out, number);
 }
 
-fn put_bytes(out: &mut Vec<u8>, tag: u16, bytes: &[u8]) {
+fn put_length(out: &mut Vec<u8>, tag: u16, length: usize) {
     put_varint(out, u64::from(tag) << 3 | 2);
-    put_varint(out, bytes.len() as u64);
+    put_varint(out, length as u64);
+}
+
+fn put_bytes(out: &mut Vec<u8>, tag: u16, bytes: &[u8]) {
+    put_length(out, tag, bytes.len());
     out.extend_from_slice(bytes);
 }
 
