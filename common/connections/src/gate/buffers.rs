@@ -19,11 +19,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::ledger::Purpose;
 use self::ledger::{Claim, ConnectionId, HolderId, Ledger};
 use super::Permit;
-use crate::limits::{STALL_TIME_MAX, STALL_TIME_MIN, WATCH_PART, WATCH_RESERVE_PART};
+use crate::limits::{PIECE_SIZE, STALL_TIME_MAX, STALL_TIME_MIN, WATCH_PART, WATCH_RESERVE_PART};
 use crate::table::Activity;
 use crate::time::{Clock, sleep};
 
@@ -290,6 +291,31 @@ impl Memory {
         self.holder = Some(claim.holder);
         self.size += size;
         Ok(())
+    }
+
+    /// Counts `size` bytes while `send` passes them on, for a connection that is no longer HTTP.
+    ///
+    /// # Errors
+    /// When they are large, and the port has no room or takes it back. `send` is then dropped, and
+    /// the caller must close the connection.
+    pub async fn while_sending<T>(
+        mut self,
+        size: usize,
+        send: impl Future<Output = T>,
+    ) -> Result<T, NoMemory> {
+        if size <= PIECE_SIZE {
+            return Ok(send.await);
+        }
+
+        let eviction = CancellationToken::new();
+        self.grow(size, Purpose::Other, || {
+            let eviction = eviction.clone();
+            Box::new(move || {
+                eviction.cancel();
+                Remains::Bytes(0)
+            })
+        })?;
+        eviction.run_until_cancelled(send).await.ok_or(NoMemory)
     }
 
     /// Notes that the client has read or sent a piece of the message.

@@ -461,3 +461,18 @@ fn a_request_that_trickles_in_counts_as_stalled() {
         assert!(!timeout(DEADLINE, trickling).await.unwrap().unwrap());
     });
 }
+
+#[test]
+fn a_message_outside_of_http_is_counted_and_can_be_evicted() {
+    paused::run(async {
+        let gate = gate();
+        let memory = || gate.enter(None).unwrap().request().memory();
+        let stalled = tokio::spawn(memory().while_sending(BUDGET, std::future::pending::<()>()));
+        sleep(STALL_TIME_MIN + MOMENT).await;
+        assert_eq!(gate.buffers.total(), BUDGET);
+
+        assert_eq!(memory().while_sending(MESSAGE, async {}).await, Ok(()));
+        assert_eq!(stalled.await.unwrap(), Err(NoMemory));
+        assert_eq!(gate.buffers.total(), 0);
+    });
+}
