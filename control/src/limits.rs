@@ -34,6 +34,15 @@ pub const STORE_KEEP_ALIVE: Duration = Duration::from_secs(3);
 pub const KEYS_PER_SHARED_LEASE_MAX: usize = 1000;
 /// Page size of lists from the store.
 pub const STORE_PAGE: i64 = 1000;
+/// What a client's list reads from the store at a time, and how much of that it keeps. It reads the
+/// rest again while it is sent.
+pub(crate) const SCAN_PAGE_SIZE: usize = 512 << 10;
+/// The store limits a page by keys alone. The first has this many at most, and each further one up
+/// to this many times more.
+pub(crate) const SCAN_PAGE_GROWTH: usize = 4;
+pub(crate) const SCAN_PAGE_KEYS_MAX: usize = 256;
+/// Pages of unknown size that are read at a time, per resource. Further lists wait.
+pub(crate) const SCAN_PAGES_AT_ONCE: usize = 2;
 
 /// Changes kept per resource for watches that start in the past. Older starts get 410 Expired.
 pub const WATCH_WINDOW_CHANGES_MAX: usize = 8192;
@@ -45,6 +54,8 @@ pub const WATCH_WINDOW_AGE_MAX: Duration = Duration::from_secs(300);
 /// How long after the end of a large list, or after one of its pages, the window stays open for
 /// its watch.
 pub(crate) const WINDOW_HOLD_GRACE: Duration = Duration::from_secs(30);
+/// A list whose objects are larger together is streamed.
+pub(crate) const JOINED_LIST_SIZE_MAX: usize = 256 << 10;
 /// Size of the objects in a chunk of a streamed list.
 pub(crate) const LIST_CHUNK_SIZE: usize = 32 << 10;
 /// How often a streamed list past its timeout is checked. It ends once the window has moved on.
@@ -87,7 +98,7 @@ pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(32);
 /// An idle connection is closed after this time. Upstream's value.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// A client that reads nothing of a large response for this long is disconnected.
+/// A large response or a watch ends if its client reads nothing of it for this long.
 pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// A silent HTTP/2 client is pinged after this time, and disconnected after the same time again.
 pub const CLIENT_KEEP_ALIVE: Duration = Duration::from_secs(30);

@@ -44,7 +44,7 @@ pub(crate) use self::admission::Plugins;
 use self::caches::Caches;
 pub(crate) use self::definitions::definition_kind;
 use self::journal::Journal;
-pub(crate) use self::lists::{List, Undecryptable};
+pub(crate) use self::lists::{Items, List, Undecryptable};
 pub(crate) use self::past::Listed;
 pub(crate) use self::webhooks::{Timeout, Webhooks};
 pub(crate) use self::writes::{Removed, WriteOptions};

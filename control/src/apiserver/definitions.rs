@@ -224,7 +224,7 @@ async fn remove_objects(api: &Api, name: &str, uid: &str) -> Result<bool, ApiErr
         at: At::Latest,
         continue_token: None,
     };
-    let objects = api
+    let mut objects = api
         .list(&kind, None, &everything, Undecryptable::Fail)
         .await?
         .items;
@@ -246,7 +246,7 @@ async fn remove_objects(api: &Api, name: &str, uid: &str) -> Result<bool, ApiErr
     // After the list, so that it also proves whose objects those are.
     edit(api, name, Some(uid), begin).await?;
 
-    for object in objects {
+    while let Some(object) = objects.next().await? {
         let namespace = kind.namespaced.then_some(&*object.namespace);
         let key = ObjectKey::new(&kind, namespace, &object.name);
         let options = DeleteOptions {

@@ -13,6 +13,7 @@ mod body;
 mod discovery;
 mod dispatch;
 mod documents;
+mod expiring;
 mod gate;
 mod gzip;
 mod history;

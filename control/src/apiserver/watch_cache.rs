@@ -12,6 +12,7 @@ mod feed;
 mod holds;
 pub(crate) mod index;
 mod parsed;
+mod past;
 mod stall;
 mod subscribers;
 #[cfg(test)]
@@ -29,7 +30,7 @@ use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
 use kontiki_schema::status::ApiError;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 pub(crate) use self::entry::{Entry, check_served, complete, encode, metadata_of};
 pub(crate) use self::holds::Hold;
@@ -80,6 +81,8 @@ pub(crate) struct WatchCache {
     kind: Arc<Kind>,
     storage: Storage,
     converter: Converter,
+    /// For the lists that read the store instead.
+    pub scans: Semaphore,
     state: RwLock<State>,
     /// Locked after `state`.
     subscribers: Mutex<Subscribers>,
@@ -114,6 +117,8 @@ struct State {
     /// Keys of stored objects that clients could not decode. `items` keeps an earlier state if it
     /// has one: a DELETED event would make the garbage collector delete the dependents.
     unreadable: BTreeMap<String, Unreadable>,
+    /// The last revision that has replaced or deleted one of those.
+    repaired_revision: i64,
     /// Each with the time of its arrival.
     window: VecDeque<(Instant, Change)>,
     window_bytes: usize,
@@ -189,6 +194,38 @@ pub(crate) struct Snapshot {
     pub truncated: Option<(String, usize)>,
 }
 
+impl Snapshot {
+    /// The first `limit` matches (0 for all) among `objects`, which are in key order.
+    fn page<'a>(
+        revision: i64,
+        mut objects: impl Iterator<Item = (&'a str, &'a Arc<Entry>)>,
+        filter: &Filter<'_>,
+        limit: usize,
+    ) -> Self {
+        let mut items = Vec::new();
+        let mut last = None;
+        let mut truncated = None;
+
+        while let Some((key, entry)) = objects.find(|(_, entry)| filter.accepts(entry)) {
+            // Truncate only on finding another match, so that the last page has no continue token.
+            if limit > 0 && items.len() == limit {
+                let rest = 1 + objects.count();
+                truncated = last.map(|key: &str| (key.to_owned(), rest));
+                break;
+            }
+
+            items.push(entry.clone());
+            last = Some(key);
+        }
+
+        Self {
+            revision,
+            items,
+            truncated,
+        }
+    }
+}
+
 /// Selects objects of a resource.
 #[derive(Debug)]
 pub(crate) struct Filter<'a> {
@@ -239,6 +276,7 @@ impl WatchCache {
             kind,
             storage,
             converter,
+            scans: Semaphore::new(limits::SCAN_PAGES_AT_ONCE),
             state: RwLock::new(State::default()),
             subscribers: Mutex::default(),
             reached,
@@ -373,7 +411,7 @@ impl WatchCache {
             let found = state
                 .items
                 .get(key.as_str())
-                .filter(|e| filter.accepts(e))
+                .filter(|e| key.as_str() >= start && filter.accepts(e))
                 .cloned();
             return Snapshot {
                 revision,
@@ -389,35 +427,11 @@ impl WatchCache {
             Some(node) => state.by_node.get(node).unwrap_or(&none),
         };
 
-        let mut items = Vec::new();
-        let mut last = None;
-        let mut range = candidates
+        let range = candidates
             .range::<str, _>((Bound::Included(from), Bound::Unbounded))
+            .map(|(key, entry)| (&**key, entry))
             .take_while(|(key, _)| key.starts_with(&scope));
-        for (key, entry) in range.by_ref() {
-            if !filter.accepts(entry) {
-                continue;
-            }
-
-            // Truncate only on finding another match, so that the last page has no continue token.
-            if limit > 0 && items.len() == limit {
-                let rest = 1 + range.count();
-                return Snapshot {
-                    revision,
-                    items,
-                    truncated: last.map(|key: &str| (key.to_owned(), rest)),
-                };
-            }
-
-            items.push(entry.clone());
-            last = Some(&**key);
-        }
-
-        Snapshot {
-            revision,
-            items,
-            truncated: None,
-        }
+        Snapshot::page(revision, range, filter, limit)
     }
 
     pub(crate) fn object_count(&self) -> usize {
@@ -477,7 +491,9 @@ impl WatchCache {
                     continue;
                 }
             };
-            state.unreadable.remove(&key);
+            if state.unreadable.remove(&key).is_some() {
+                state.repaired_revision = revision;
+            }
 
             let previous = match &current {
                 Some(entry) => state.items.insert(key.as_str().into(), entry.clone()),

@@ -94,6 +94,63 @@ async fn a_watch_can_follow_a_large_list_that_many_changes_have_overtaken() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_that_the_store_stops_serving_does_not_look_complete() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    fill(admin).await;
+    let (_, nothing) = call(
+        admin,
+        "GET",
+        &format!("{MAPS}?labelSelector=a"),
+        Value::Null,
+    )
+    .await;
+    let version = nothing["metadata"]["resourceVersion"].as_str().unwrap();
+    // The answer to a deletion of all would be a list, and hold the window.
+    for number in 0..COUNT {
+        let path = format!("{MAPS}/m{number:02}");
+        assert_eq!(call(admin, "DELETE", &path, Value::Null).await.0, 200);
+    }
+    assert_eq!(
+        call(admin, "GET", MAPS, Value::Null).await.1["items"],
+        json!([])
+    );
+
+    // Unlike a part of JSON, a part of YAML is valid.
+    let path = format!("{MAPS}?resourceVersion={version}&resourceVersionMatch=Exact");
+    let request = Request::get(&path).header(ACCEPT, "application/yaml");
+    let response = admin
+        .send(request.body(Body::empty()).unwrap())
+        .await
+        .unwrap();
+    assert_eq!(response.status(), 200);
+
+    world.compact().await;
+    assert!(response.into_body().collect_bytes().await.is_err());
+    assert_eq!(call(admin, "GET", &path, Value::Null).await.0, 410);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_timeout_of_a_watch_ends_its_initial_events_without_a_bookmark() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    fill(admin).await;
+
+    let query = "watch=1&allowWatchBookmarks=true&timeoutSeconds=1";
+    let unread = open(admin, query).await;
+    let later = open(admin, "watch=1&labelSelector=nothing&timeoutSeconds=2").await;
+    later.collect_bytes().await.unwrap();
+
+    let events = unread.collect_bytes().await.unwrap();
+    let events = serde_json::Deserializer::from_slice(&events).into_iter::<Value>();
+    let types: Vec<Value> = events.map(|event| event.unwrap()["type"].take()).collect();
+    assert!(types.len() < COUNT, "{types:?}");
+    assert!(types.iter().all(|found| found == "ADDED"), "{types:?}");
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_list_is_streamed_also_with_gzip() {
     let world = World::single().await;
     let admin = &world.admin(0).await;

@@ -19,6 +19,7 @@ mod history;
 mod kubectl;
 mod kubelets;
 mod large_lists;
+mod list_forms;
 mod metadata;
 mod migration;
 mod negotiation;

@@ -1,35 +1,81 @@
-//! Lists and watches, served from the watch cache. Lists at past revisions read the store.
+//! Lists and watches, served from the watch cache. A list that the cache cannot serve [`scan`]s the
+//! store.
+
+mod items;
+mod scan;
 
 use std::sync::Arc;
 
+use futures::TryFutureExt as _;
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::verbs::list::{At, Continue, ListOptions, WatchOptions};
 use kontiki_schema::status::ApiError;
 
+pub(crate) use self::items::Items;
+use self::scan::Scan;
 use super::Api;
-use crate::apiserver::watch_cache::{Entry, Filter, Hold, Watcher};
-use crate::limits;
+use crate::apiserver::watch_cache::{Entry, Filter, Hold, Snapshot, WatchCache, Watcher};
 use crate::storage::StoreFailure;
 
 /// A page of a list.
 #[derive(Debug)]
 pub(crate) struct List {
     pub revision: i64,
-    pub items: Vec<Arc<Entry>>,
+    pub items: Items,
     /// Continue token of the next page.
     pub continue_token: Option<String>,
     /// Number of objects after this page; unknown with selectors.
     pub remaining: Option<usize>,
-    /// Only a large list from the cache has a hold.
+    /// `None` if the objects are not stored.
     pub hold: Option<Hold>,
+}
+
+impl List {
+    /// A list of objects that are computed for the request.
+    pub(crate) fn computed(items: Vec<Arc<Entry>>) -> Self {
+        Self {
+            revision: 0,
+            items: items.into(),
+            continue_token: None,
+            remaining: None,
+            hold: None,
+        }
+    }
+
+    fn cached(cache: &Arc<WatchCache>, snapshot: Snapshot, filter: &Filter<'_>) -> Self {
+        let rest = snapshot.truncated.as_ref().map_or(0, |(_, rest)| *rest);
+        let mut list = Self {
+            revision: snapshot.revision,
+            hold: Some(cache.hold(snapshot.revision, &snapshot.items, rest)),
+            items: snapshot.items.into(),
+            continue_token: None,
+            remaining: None,
+        };
+
+        if let Some((last, rest)) = snapshot.truncated {
+            list.continue_after(&last, rest, filter);
+        }
+        list
+    }
+
+    /// Makes it a page that ends with the key `last`, and has `rest` objects after it.
+    fn continue_after(&mut self, last: &str, rest: usize, filter: &Filter<'_>) {
+        let token = Continue {
+            revision: self.revision,
+            // The smallest key after the last one.
+            start: format!("{last}\0"),
+        };
+        self.continue_token = Some(token.encode());
+        self.remaining = filter.is_empty().then_some(rest);
+    }
 }
 
 /// A new watch and its initial objects.
 pub(crate) struct WatchStart {
     pub watcher: Watcher,
     pub initial: Vec<Arc<Entry>>,
-    /// Only if those are a large list.
-    pub hold: Option<Hold>,
+    /// For those objects.
+    pub hold: Hold,
 }
 
 /// What a list does about objects that cannot be decrypted.
@@ -52,15 +98,32 @@ impl Api {
         let cache = self.cache(kind);
         let token = options.continue_token.as_ref();
         let start = token.map_or("", |token| token.start.as_str());
-        let from_store =
-            |revision| self.list_at(kind, namespace, options, start, revision, undecryptable);
+        let limit = usize::try_from(options.limit).unwrap_or(0);
+        let filter = Filter {
+            namespace,
+            labels: &options.labels,
+            fields: &options.fields,
+        };
 
-        match (token, options.at) {
+        let explain = |failure, revision| match failure {
+            StoreFailure::Compacted if !start.is_empty() => inconsistent_continue(start),
+            StoreFailure::Future => {
+                ApiError::too_large_resource_version(revision, cache.revision())
+            }
+            other => other.into(),
+        };
+        let from_store = |revision| {
+            let scan = Scan::new(self, kind, &filter, undecryptable);
+            Box::pin(scan.list(revision, start, limit))
+                .map_err(move |failure| explain(failure, revision))
+        };
+
+        let past = match (token, options.at) {
             (Some(token), _) if token.revision > 0 => {
                 cache.renew_hold(token.revision);
-                return from_store(token.revision).await;
+                Some(token.revision)
             }
-            (None, At::Exact(revision)) => return from_store(revision).await,
+            (None, At::Exact(revision)) => Some(revision),
             (Some(_), _) | (None, At::Latest) => {
                 match cache.wait_ready().await {
                     // A webhook fails to convert some object, perhaps in another namespace.
@@ -72,146 +135,33 @@ impl Api {
                     Err(error) if error.code == 504 => return from_store(0).await,
                     waited => waited?,
                 }
+                None
             }
-            (None, At::NotOlderThan(revision)) => cache.wait_for(revision).await?,
-            (None, At::Any) => cache.wait_ready().await?,
+            (None, At::NotOlderThan(revision)) => cache.wait_for(revision).await.map(|()| None)?,
+            (None, At::Any) => cache.wait_ready().await.map(|()| None)?,
+        };
+
+        let Some(revision) = past else {
+            cache.check_decryptable(|key| {
+                undecryptable == Undecryptable::Fail && filter.may_accept(key)
+            })?;
+            let snapshot = cache.snapshot(&filter, start, limit);
+            return Ok(List::cached(&cache, snapshot, &filter));
+        };
+
+        // The store decides which revisions can be listed, so that all servers agree.
+        let no_key = format!("{}\0", cache.prefix());
+        let probe = self.inner.storage.range(&no_key, &no_key, 1, revision);
+        probe.await.map_err(|failure| explain(failure, revision))?;
+
+        // The revision may come from a server whose cache is ahead.
+        if cache.revision() > 0
+            && cache.wait_for(revision).await.is_ok()
+            && let Some(snapshot) = cache.snapshot_at(revision, &filter, start, limit)
+        {
+            return Ok(List::cached(&cache, snapshot, &filter));
         }
-
-        let filter = Filter {
-            namespace,
-            labels: &options.labels,
-            fields: &options.fields,
-        };
-        cache.check_decryptable(|key| {
-            undecryptable == Undecryptable::Fail && filter.may_accept(key)
-        })?;
-
-        let limit = usize::try_from(options.limit).unwrap_or(0);
-        let snapshot = cache.snapshot(&filter, start, limit);
-        let rest = snapshot.truncated.as_ref().map_or(0, |(_, rest)| *rest);
-        let hold = cache.hold(snapshot.revision, &snapshot.items, rest);
-
-        let (continue_token, remaining) = match snapshot.truncated {
-            Some((last, rest)) => {
-                let token = Continue {
-                    revision: snapshot.revision,
-                    // The smallest key after the last one.
-                    start: format!("{last}\0"),
-                };
-                (Some(token.encode()), filter.is_empty().then_some(rest))
-            }
-            None => (None, None),
-        };
-        Ok(List {
-            revision: snapshot.revision,
-            items: snapshot.items,
-            continue_token,
-            remaining,
-            hold,
-        })
-    }
-
-    /// Lists from the store at a revision; 0 for the latest.
-    async fn list_at(
-        &self,
-        kind: &Arc<Kind>,
-        namespace: Option<&str>,
-        options: &ListOptions,
-        start: &str,
-        revision: i64,
-        undecryptable: Undecryptable,
-    ) -> Result<List, ApiError> {
-        let prefix = self.cache(kind).prefix();
-        let scope = namespace
-            .map(|n| format!("{prefix}{n}/"))
-            .unwrap_or_else(|| prefix.clone());
-        let mut from = format!("{prefix}{start}");
-        if from < scope {
-            from.clone_from(&scope);
-        }
-
-        let filter = Filter {
-            namespace,
-            labels: &options.labels,
-            fields: &options.fields,
-        };
-        let limit = usize::try_from(options.limit).unwrap_or(0);
-        let mut list = List {
-            revision,
-            items: Vec::new(),
-            continue_token: None,
-            remaining: None,
-            hold: None,
-        };
-
-        let mut page_size = if limit > 0 {
-            options.limit
-        } else {
-            limits::STORE_PAGE
-        };
-        loop {
-            let page = match self
-                .inner
-                .storage
-                .range(&scope, &from, page_size, list.revision)
-                .await
-            {
-                Err(StoreFailure::Compacted) if !start.is_empty() => {
-                    return Err(inconsistent_continue(start));
-                }
-                Err(StoreFailure::Future) => {
-                    return Err(ApiError::too_large_resource_version(
-                        revision,
-                        self.cache(kind).revision(),
-                    ));
-                }
-                other => other?,
-            };
-            // Later pages are read at the revision of the first.
-            if list.revision == 0 {
-                list.revision = page.revision;
-            }
-
-            let mut rest = page.remaining;
-            let entries = self.inner.converter.entries(kind, &page.items).await?;
-            let mut stored = page.items.into_iter().zip(entries);
-            for (stored, entry) in stored.by_ref() {
-                let key = String::from_utf8_lossy(&stored.key);
-                if entry.is_none()
-                    && undecryptable == Undecryptable::Fail
-                    && filter.may_accept(&key[prefix.len()..])
-                {
-                    // Only for its error: a missing key fails the list, a malformed object does
-                    // not.
-                    self.inner.converter.decrypt(kind, &stored)?;
-                }
-                from = format!("{key}\0");
-                list.items
-                    .extend(entry.filter(|e| filter.accepts(e)).map(Arc::new));
-                if limit > 0 && list.items.len() == limit {
-                    break;
-                }
-            }
-
-            rest += i64::try_from(stored.len()).expect("a page fits");
-            if rest == 0 {
-                return Ok(list);
-            }
-            if limit > 0 && list.items.len() == limit {
-                let token = Continue {
-                    revision: list.revision,
-                    start: from[prefix.len()..].to_owned(),
-                };
-                list.continue_token = Some(token.encode());
-                list.remaining = filter
-                    .is_empty()
-                    .then(|| usize::try_from(rest).unwrap_or(0));
-                return Ok(list);
-            }
-
-            // The selector has skipped objects, and may skip many more.
-            page_size = page_size.saturating_mul(2).min(limits::STORE_PAGE);
-        }
+        from_store(revision).await
     }
 
     /// Starts a watch.
@@ -266,7 +216,7 @@ impl Api {
                 Ok(WatchStart {
                     watcher,
                     initial: Vec::new(),
-                    hold: None,
+                    hold: cache.hold(revision, &[], 0),
                 })
             }
         }

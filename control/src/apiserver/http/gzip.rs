@@ -32,12 +32,11 @@ pub(super) fn is_accepted(headers: &HeaderMap) -> bool {
 /// Compresses a streamed list, or a body that is already in memory. Other streams have no size, and
 /// proxied responses bring their own length.
 pub(super) async fn compress(response: Response<Body>) -> Response<Body> {
-    // A list that has been converted to YAML or protobuf is in memory, and has a size.
-    let size = response.body().size_hint().exact();
-    if size.is_none() && response.extensions().get::<IsStreamed>().is_some() {
+    if response.extensions().get::<IsStreamed>().is_some() {
         return labelled(response.map(compressed_stream));
     }
 
+    let size = response.body().size_hint().exact();
     let is_large = size.is_some_and(|size| size >= limits::COMPRESSED_SIZE_MIN);
     if !is_large
         || [CONTENT_ENCODING, CONTENT_LENGTH]

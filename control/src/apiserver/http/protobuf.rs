@@ -1,7 +1,8 @@
 //! Responses in protobuf, for clients that accept nothing else, or ask only for metadata.
 //!
 //! Most Go clients ask for protobuf but also accept JSON, which the caches hold ready. Here, the
-//! finished JSON response is converted, so that no other part of the server needs to know.
+//! finished JSON response is converted, so that no other part of the server needs to know. Only a
+//! [streamed list](super::list_body) is encoded as protobuf from the start.
 
 use axum::body::Body;
 use bytes::Bytes;

@@ -1,4 +1,5 @@
-//! Responses in YAML. As for protobuf, the finished JSON response is converted.
+//! Responses in YAML. As for protobuf, the finished JSON response is converted, unless it is a
+//! [streamed list](super::list_body).
 
 use axum::body::Body;
 use http::Response;

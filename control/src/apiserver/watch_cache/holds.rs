@@ -8,16 +8,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{Entry, WatchCache};
 use crate::limits;
 
-/// Holds the changes after a revision, until [`limits::WINDOW_HOLD_GRACE`] after it is dropped.
+/// The revision of objects that a client is being sent. If they are a large list, it holds the
+/// later changes, until [`limits::WINDOW_HOLD_GRACE`] after it is dropped.
 #[derive(Debug)]
 pub(crate) struct Hold {
     cache: Arc<WatchCache>,
     revision: i64,
+    /// Whether the list is larger than the window may always be.
+    is_large: bool,
 }
 
 /// By the revisions of their lists.
@@ -33,28 +36,28 @@ struct Held {
 
 impl WatchCache {
     /// For a list at `revision` that starts with `items`, and has `remaining` more in later pages.
-    /// `None` if it is no larger than the window may always be.
     pub(crate) fn hold(
         self: &Arc<Self>,
         revision: i64,
         items: &[Arc<Entry>],
         remaining: usize,
-    ) -> Option<Hold> {
+    ) -> Hold {
         let page: usize = items.iter().map(|entry| entry.json.len()).sum();
         // A client can choose a page of large objects, so the average is that of the whole cache.
         let size = match remaining {
             0 => page,
             _ => page + remaining * self.state.read().average_size(),
         };
-        if size <= limits::WATCH_WINDOW_BYTES_MAX {
-            return None;
-        }
 
-        self.state.write().holds.add(revision, size, Instant::now());
-        Some(Hold {
+        let is_large = size > limits::WATCH_WINDOW_BYTES_MAX;
+        if is_large {
+            self.state.write().holds.add(revision, size, Instant::now());
+        }
+        Hold {
             cache: self.clone(),
             revision,
-        })
+            is_large,
+        }
     }
 
     /// For a later page of a list.
@@ -66,15 +69,28 @@ impl WatchCache {
 }
 
 impl Hold {
-    /// Whether a watch could no longer start at the list's revision.
-    pub(crate) fn is_broken(&self) -> bool {
+    /// Completes when `timeout` is over, and the window has moved past the revision.
+    ///
+    /// A response keeps objects alive that the cache has replaced. While the window covers the
+    /// revision, it has those objects too, so a slow client costs nothing.
+    pub(crate) async fn overdue(&self, timeout: Duration) {
+        tokio::time::sleep(timeout).await;
+        while !self.is_broken() {
+            tokio::time::sleep(limits::OVERDUE_LIST_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Whether a watch could no longer start at the revision.
+    fn is_broken(&self) -> bool {
         self.revision < self.cache.state.read().complete_after
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        if let Some(held) = self.cache.state.write().holds.0.get_mut(&self.revision) {
+        if self.is_large
+            && let Some(held) = self.cache.state.write().holds.0.get_mut(&self.revision)
+        {
             // After a restore, a later list may have the same revision.
             held.readers = held.readers.saturating_sub(1);
             held.used_at = Instant::now();
@@ -116,8 +132,6 @@ impl Held {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]

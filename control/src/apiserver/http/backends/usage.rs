@@ -57,14 +57,7 @@ impl Backends {
                 .iter()
                 .map(|object| Arc::new(Entry::new(kind, object, 0)))
                 .collect();
-            let list = List {
-                revision: 0,
-                items,
-                continue_token: None,
-                remaining: None,
-                hold: None,
-            };
-            return Ok(list_body::response(kind, list, format));
+            return list_body::response(call, kind, List::computed(items), format).await;
         };
 
         let object = found

@@ -175,14 +175,7 @@ impl Monitoring {
                     .filter(|entry| filter.accepts(entry))
                     .map(Arc::new)
                     .collect();
-                let list = List {
-                    revision: 0,
-                    items,
-                    continue_token: None,
-                    remaining: None,
-                    hold: None,
-                };
-                Ok(list_body::response(kind, list, format))
+                list_body::response(call, kind, List::computed(items), format).await
             }
         }
     }

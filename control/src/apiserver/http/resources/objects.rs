@@ -124,7 +124,7 @@ impl Resources {
                     call.warnings
                         .extend(self.api.unreadable_warning(kind, namespace));
                 }
-                Ok(list_body::response(kind, list, format))
+                list_body::response(&call, kind, list, format).await
             }
             "watch" => self.watch(&call, kind, namespace, None).await,
             // Across namespaces, objects can only be read.
@@ -181,11 +181,17 @@ impl Resources {
 
         // The system's classes stay, but must not keep the others from being deleted.
         if kind.resource == "priorityclasses" {
-            list.items
-                .retain(|entry| kind.strategy.check_delete(&entry.object()).is_ok());
+            let mut deletable = Vec::new();
+            while let Some(entry) = list.items.next().await? {
+                if kind.strategy.check_delete(&entry.object()).is_ok() {
+                    deletable.push(entry);
+                }
+            }
+            list.items = deletable.into();
         }
 
-        for entry in &list.items {
+        let mut items = list.items.clone();
+        while let Some(entry) = items.next().await? {
             let namespace = kind.namespaced.then_some(&*entry.namespace);
             let key = ObjectKey::new(kind, namespace, &entry.name);
             match self.api.delete(key, &options, &write).await {
@@ -195,7 +201,7 @@ impl Resources {
         }
 
         list.continue_token = None;
-        Ok(list_body::response(kind, list, response_format(&call)?))
+        list_body::response(&call, kind, list, response_format(&call)?).await
     }
 
     async fn item(&self, call: Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {

@@ -1,5 +1,7 @@
 //! Watches: streams of newline-separated JSON events, in a response or over a WebSocket.
 
+mod backlog;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +19,14 @@ use serde_json::{Value, json};
 use tokio::time::{Interval, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
+use self::backlog::Backlog;
 use super::Resources;
 use super::objects::{response_format, watch_options};
 use crate::apiserver::http::negotiate::{self, Format};
 use crate::apiserver::http::protobuf::IsWatch;
 use crate::apiserver::http::websocket::Handshake;
 use crate::apiserver::http::{Call, HandlerResult, respond};
-use crate::apiserver::watch_cache::{Entry, Hold, WatchEvent, Watcher, metadata_of};
+use crate::apiserver::watch_cache::{Entry, WatchCache, WatchEvent, Watcher, metadata_of};
 use crate::{clock, limits};
 
 /// What surrounds the object of an event, at most.
@@ -34,9 +37,9 @@ struct WatchResponse {
     kind: Arc<Kind>,
     format: Format,
     watcher: Watcher,
-    initial: std::vec::IntoIter<Arc<Entry>>,
-    /// Until the initial objects have been sent.
-    hold: Option<Hold>,
+    cache: Arc<WatchCache>,
+    /// The initial objects, or changes that the watcher has passed.
+    backlog: Option<Backlog>,
     /// Whether to mark the end of the initial objects with a bookmark.
     initial_end: bool,
     bookmarks: Option<Interval>,
@@ -124,25 +127,27 @@ impl Resources {
             interval
         });
 
+        let cache = self.api.cache(kind);
+        let age_ms = u64::try_from(cache.window_age().as_millis()).unwrap_or(u64::MAX);
+        let ends = Box::pin(tokio::time::sleep(timeout(&options)));
+        let initial = initial.into_iter().map(WatchEvent::Added);
         let response = WatchResponse {
             kind: kind.clone(),
             format,
             watcher: start.watcher,
-            initial: initial.into_iter(),
-            hold: start.hold,
+            cache,
+            backlog: Backlog::new(initial, start.hold, ends.deadline()),
             initial_end: options.mark_initial_end,
             bookmarks,
             last_bookmark: 0,
             repeats_bookmarks: promised.is_some(),
-            ends: Box::pin(tokio::time::sleep(timeout(&options))),
+            ends,
             shutdown: Box::pin(self.shutdown.clone().cancelled_owned()),
             columns_sent: false,
             done: false,
         };
 
         let mut response = streamed(Body::from_stream(chunks(response)));
-        let age_ms =
-            u64::try_from(self.api.cache(kind).window_age().as_millis()).unwrap_or(u64::MAX);
         let headers = response.headers_mut();
         headers.insert(kontiki_rules::HISTORY_AGE_HEADER, age_ms.into());
         if let Some(interval) = promised {
@@ -182,26 +187,18 @@ impl WatchResponse {
             return None;
         }
 
-        let mut out = BytesMut::new();
-        for entry in self.initial.by_ref() {
-            let object = encode_object(
-                &self.kind,
-                self.format,
-                &entry,
-                entry.revision,
-                &mut self.columns_sent,
-            );
-            write_event(&mut out, "ADDED", &object);
-            if out.len() >= limits::WATCH_CHUNK_SIZE {
-                return Some(out.freeze());
+        if let Some(backlog) = &self.backlog {
+            // A backlog that has expired ends the watch without a bookmark, which would skip it.
+            let events = backlog.next_chunk()?;
+            if !events.is_empty() {
+                return Some(self.encode(&events));
             }
+            self.backlog = None;
         }
-        self.hold = None;
 
+        let mut out = BytesMut::new();
         if std::mem::take(&mut self.initial_end) {
             self.bookmark(&mut out, true);
-        }
-        if !out.is_empty() {
             return Some(out.freeze());
         }
 
@@ -223,10 +220,10 @@ impl WatchResponse {
                 }
                 events = self.watcher.next() => match events {
                     Ok(events) => {
-                        let size = |event: &WatchEvent| event.entry().json.len() + EVENT_FRAME.len();
-                        out.reserve(events.iter().map(size).sum());
-                        events.iter().for_each(|event| self.write_change(&mut out, event));
-                        return Some(out.freeze());
+                        let mut events = events.into_iter();
+                        let chunk = backlog::take_chunk(&mut events);
+                        self.defer(events);
+                        return Some(self.encode(&chunk));
                     }
                     // The kind is gone or has changed. Clients start again where they were.
                     Err(error) if error.code == 503 => return None,
@@ -239,17 +236,39 @@ impl WatchResponse {
         }
     }
 
+    /// Keeps changes for later chunks.
+    fn defer(&mut self, events: std::vec::IntoIter<WatchEvent>) {
+        if let Some(first) = events.as_slice().first() {
+            let hold = self.cache.hold(revision_of(first) - 1, &[], 0);
+            self.backlog = Backlog::new(events, hold, self.ends.deadline());
+        }
+    }
+
+    fn encode(&mut self, events: &[WatchEvent]) -> Bytes {
+        let size = |event: &WatchEvent| event.entry().json.len() + EVENT_FRAME.len();
+        let mut out = BytesMut::new();
+        // Other formats leave out most of an object.
+        if self.format == Format::Json {
+            out.reserve(events.iter().map(size).sum());
+        }
+
+        for event in events {
+            self.write_change(&mut out, event);
+        }
+        out.freeze()
+    }
+
     fn write_change(&mut self, out: &mut BytesMut, event: &WatchEvent) {
-        let (kind, entry, revision) = match event {
-            WatchEvent::Added(entry) => ("ADDED", entry, entry.revision),
-            WatchEvent::Modified(entry) => ("MODIFIED", entry, entry.revision),
-            WatchEvent::Deleted(entry, revision) => ("DELETED", entry, *revision),
+        let kind = match event {
+            WatchEvent::Added(_) => "ADDED",
+            WatchEvent::Modified(_) => "MODIFIED",
+            WatchEvent::Deleted(..) => "DELETED",
         };
         let object = encode_object(
             &self.kind,
             self.format,
-            entry,
-            revision,
+            event.entry(),
+            revision_of(event),
             &mut self.columns_sent,
         );
         write_event(out, kind, &object);
@@ -273,6 +292,13 @@ impl WatchResponse {
         let object = formatted(&self.kind, self.format, empty, &mut self.columns_sent);
         write_event(out, "BOOKMARK", &respond::encoded(&object));
         true
+    }
+}
+
+fn revision_of(event: &WatchEvent) -> i64 {
+    match event {
+        WatchEvent::Added(entry) | WatchEvent::Modified(entry) => entry.revision,
+        WatchEvent::Deleted(_, revision) => *revision,
     }
 }
 
