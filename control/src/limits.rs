@@ -100,6 +100,8 @@ pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(32);
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// A large response or a watch ends if its client reads nothing of it for this long.
 pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often that is checked for a stream over HTTP/1.
+pub(crate) const UNREAD_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A silent HTTP/2 client is pinged after this time, and disconnected after the same time again.
 pub const CLIENT_KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// How long a node agent may take to start its response.

@@ -32,6 +32,7 @@ mod respond;
 mod route;
 mod seats;
 mod undo;
+mod unread;
 mod upgrade;
 mod websocket;
 mod yaml;

@@ -28,8 +28,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::gate::session::Session;
+use super::list_body::IsStreamed;
 use super::protobuf::IsWatch;
 use super::resources::connect;
+use super::unread::{self, Timed};
 use super::websocket::{self, Framing};
 use super::{HttpServer, Peer, respond, route};
 use crate::limits;
@@ -119,38 +121,43 @@ async fn connection(
         leaf,
     };
 
-    let closing = shutdown.child_token();
+    // Both shut the connection down. After `close`, its requests have only a moment to finish.
+    let close = shutdown.child_token();
+    let retire = close.child_token();
     let service = {
-        let closing = closing.clone();
+        let close = close.clone();
+        let retire = retire.clone();
         let server = server.clone();
         let peer = peer.clone();
         let permit = permit.clone();
-        hyper::service::service_fn(move |request| {
+        hyper::service::service_fn(move |request: Request<_>| {
+            // Over HTTP/2, the connection has other streams, and its pings find a dead client.
+            let close = (request.version() != Version::HTTP_2).then(|| close.clone());
             let response = handle(
                 server.clone(),
                 peer.clone(),
                 permit.clone(),
                 upgrades.clone(),
-                closing.clone(),
+                retire.clone(),
                 request,
             );
-            async move { Ok::<_, Infallible>(response.await) }
+            async move { Ok::<_, Infallible>(timed(response.await, close)) }
         })
     };
 
     let stream = account.below_http(stream);
     let connection = Connection::new(&builder(), stream, account.above_http(service));
     let shut_down = Connection::graceful_shutdown;
-    // A write that is under way on a closing connection must still get its answer.
+    // A write that is under way on a retired connection must still get its answer.
     let driven = permit.drive_by(
         connection,
         shut_down,
         TIMEOUTS,
-        closing,
+        retire,
         limits::REQUEST_TIMEOUT_MAX,
     );
     let drained = async {
-        shutdown.cancelled().await;
+        close.cancelled().await;
         tokio::time::sleep(limits::DRAIN_TIMEOUT).await;
     };
 
@@ -173,7 +180,7 @@ async fn handle(
     peer: Peer,
     permit: Arc<Permit>,
     upgrades: Upgrades,
-    closing: CancellationToken,
+    retire: CancellationToken,
     mut request: Request<Inbound<Incoming>>,
 ) -> Response<ResponseBody<Body>> {
     let counted = permit.request();
@@ -192,7 +199,7 @@ async fn handle(
     if response.status() == StatusCode::SERVICE_UNAVAILABLE
         && server.inner.api.storage().is_cut_off()
     {
-        closing.cancel();
+        retire.cancel();
     }
 
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -202,7 +209,8 @@ async fn handle(
         let body = std::mem::take(response.body_mut());
         let (running, body) = match Framing::of(&response) {
             Some(framing) => (
-                websocket::relay(client, body, framing, upgrades.shutdown).boxed(),
+                websocket::relay(client, body, framing, permit.request(), upgrades.shutdown)
+                    .boxed(),
                 None,
             ),
             None => (
@@ -264,6 +272,27 @@ async fn count(
         Poll::Ready(ResponseBody::answer(body, request, ending, context))
     });
     Ok(Response::from_parts(parts, counted.await?))
+}
+
+/// Limits the time for which a watch or a streamed list may stay unread. Logs and proxied responses
+/// may pause for longer: they keep no objects, and their clients could not resume them.
+fn timed<B: Send + 'static>(
+    response: Response<B>,
+    close: Option<CancellationToken>,
+) -> Response<Timed<B>> {
+    let extensions = response.extensions();
+    let ending = if response.status() != StatusCode::OK {
+        None
+    } else if extensions.get::<IsWatch>().is_some() {
+        Some(unread::Ending::Eof)
+    } else {
+        (extensions.get::<IsStreamed>()).map(|_| unread::Ending::Reset)
+    };
+
+    response.map(|body| match ending {
+        Some(ending) => Timed::limited(body, limits::UNREAD_TIMEOUT, ending, close),
+        None => Timed::Unlimited(body),
+    })
 }
 
 /// Other limits are hyper's defaults: 200 streams, and few rapid resets.

@@ -20,6 +20,7 @@ use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
+use super::expiring::Expiring;
 use super::list_body::IsStreamed;
 use crate::apiserver::fairness::{Configuration, Outcome, Rejection, Schema, Seats, Ticket};
 use crate::limits;
@@ -61,6 +62,7 @@ pub(crate) struct Seat {
     queue: Arc<SeatQueue>,
     schema: Arc<Schema>,
     ticket: Ticket,
+    arrived: Instant,
     /// `None` once the request runs.
     waits_since: Option<Instant>,
 }
@@ -144,12 +146,14 @@ impl SeatQueue {
             return Ok(None);
         };
 
+        let arrived = Instant::now();
         let (seat, called) = {
             let mut state = self.state.lock();
             let seat = |ticket, waits_since| Seat {
                 queue: self.clone(),
                 schema: schema.clone(),
                 ticket,
+                arrived,
                 waits_since,
             };
             match state.seats.arrive(flow, self.started.elapsed()) {
@@ -167,7 +171,7 @@ impl SeatQueue {
                     schema.counts.lock().waiting += 1;
                     // Made before the wait: dropping it leaves the queue, also if the request is
                     // cancelled.
-                    (seat(ticket, Some(Instant::now())), called)
+                    (seat(ticket, Some(arrived)), called)
                 }
             }
         };
@@ -193,12 +197,16 @@ pub(crate) fn is_long_running(request: &Attributes<'_>) -> bool {
     }
 }
 
-/// Large responses keep their seat until they are sent, because seats limit memory use.
+/// Large responses keep their seat until they are sent, because seats limit memory use. A slow
+/// client loses it when the request's time is over, and may read on.
 pub(crate) fn seated(answer: Response<Body>, seat: Option<Seat>) -> Response<Body> {
     let is_large = answer.body().size_hint().lower() > limits::LARGE_BODY_SIZE as u64
         || answer.extensions().get::<IsStreamed>().is_some();
     match seat {
-        Some(seat) if is_large => holding(answer, seat),
+        Some(seat) if is_large => {
+            let left = limits::REQUEST_TIMEOUT_MAX.saturating_sub(seat.arrived.elapsed());
+            holding(answer, Expiring::new(seat, tokio::time::sleep(left)))
+        }
         _ => answer,
     }
 }
@@ -233,5 +241,39 @@ impl<T: Unpin> HttpBody for Holding<T> {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt as _;
+    use kontiki_eventually::wait_until;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_large_response_loses_its_seat_when_its_time_is_over() {
+        let queue = Arc::new(SeatQueue::default());
+        let user = User::default();
+        let request = Attributes::Path {
+            verb: "get",
+            path: "/apis",
+        };
+        let schema = queue.classify(&user, &request);
+        let respond = async |age| {
+            let mut seat = queue.take(&user, &request).await.unwrap().unwrap();
+            seat.arrived -= age;
+            let body = Body::from(vec![0; limits::LARGE_BODY_SIZE + 1]);
+            seated(Response::new(body), Some(seat))
+        };
+
+        let recent = respond(Duration::ZERO).await;
+        let overdue = respond(limits::REQUEST_TIMEOUT_MAX).await;
+        wait_until("a seat is free", || schema.counts.lock().executing == 1).await;
+
+        drop(recent);
+        assert_eq!(schema.counts.lock().executing, 0);
+        let body = overdue.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(body.len(), limits::LARGE_BODY_SIZE + 1);
     }
 }

@@ -18,6 +18,7 @@ use http::{Response, StatusCode};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use kontiki_auth::authentication::bearer_token;
+use kontiki_connections::RequestGuard;
 use kontiki_schema::status::ApiError;
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
@@ -242,13 +243,14 @@ pub(super) async fn relay(
     client: OnUpgrade,
     body: Body,
     framing: Framing,
+    request: RequestGuard,
     shutdown: CancellationToken,
 ) {
     let Ok(client) = client.await else { return };
     let mut socket = socket(client, Role::Server, limits::IGNORED_MESSAGE_SIZE_MAX).await;
 
     if let Some(Err(error)) = shutdown
-        .run_until_cancelled(send_all(&mut socket, body, framing))
+        .run_until_cancelled(send_all(&mut socket, body, framing, &request))
         .await
     {
         return tracing::debug!(%error, "a WebSocket ended");
@@ -271,6 +273,7 @@ async fn send_all(
     socket: &mut Socket,
     body: Body,
     framing: Framing,
+    request: &RequestGuard,
 ) -> Result<(), tungstenite::Error> {
     let mut chunks = body.into_data_stream();
     // As upstream, an empty message tells the client of a log that the connection works.
@@ -278,9 +281,11 @@ async fn send_all(
 
     loop {
         // This also sends the answer to a Ping or a Close, before more is read.
+        let size = messages.iter().map(Message::len).sum();
         let mut queued = futures::stream::iter(messages).map(Ok);
-        timeout(limits::UNREAD_TIMEOUT, socket.send_all(&mut queued))
-            .await
+        let sending = timeout(limits::UNREAD_TIMEOUT, socket.send_all(&mut queued));
+        let sent = request.memory().while_sending(size, sending).await;
+        sent.map_err(std::io::Error::other)?
             .map_err(std::io::Error::from)??;
 
         messages = tokio::select! {
