@@ -37,9 +37,10 @@ pub const STORE_PAGE: i64 = 1000;
 /// What a client's list reads from the store at a time, and how much of that it keeps. It reads the
 /// rest again while it is sent.
 pub(crate) const SCAN_PAGE_SIZE: usize = 512 << 10;
-/// The store limits a page by keys alone. The first has this many at most, and each further one up
-/// to this many times more.
-pub(crate) const SCAN_PAGE_GROWTH: usize = 4;
+/// The store limits a page by keys alone. The first has this many at most.
+pub(crate) const SCAN_PAGE_KEYS_FIRST: usize = 4;
+/// A later one may have more: one in this many of the keys that are left, up to the maximum.
+pub(crate) const SCAN_PAGE_PART: usize = 64;
 pub(crate) const SCAN_PAGE_KEYS_MAX: usize = 256;
 /// Pages of unknown size that are read at a time, per resource. Further lists wait.
 pub(crate) const SCAN_PAGES_AT_ONCE: usize = 2;

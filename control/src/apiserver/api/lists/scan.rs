@@ -95,7 +95,7 @@ impl Scan {
 
         let mut wanted = if limit > 0 { limit } else { usize::MAX };
         let mut room = limits::SCAN_PAGE_SIZE;
-        let mut keys_max = limits::SCAN_PAGE_GROWTH;
+        let mut keys_max = limits::SCAN_PAGE_KEYS_FIRST;
         loop {
             let _turn = self.cache.scans.acquire().await.expect("never closed");
             let key_count = self.page_length(&from, keys_max, wanted);
@@ -127,7 +127,7 @@ impl Scan {
             if rest == 0 {
                 return Ok(list);
             }
-            keys_max = next_keys_max(&page.items);
+            keys_max = next_keys_max(&page.items, rest);
         }
     }
 
@@ -267,13 +267,19 @@ fn runs(mut page: &[Stored]) -> impl Iterator<Item = &[Stored]> {
     })
 }
 
-/// The most keys for the page after this one, whose values are probably as large.
-fn next_keys_max(page: &[Stored]) -> usize {
+/// The most keys for the page after this one, if `rest` keys are left.
+///
+/// Their values are probably as large, but may be far larger, so short pages are safer. But the
+/// store counts the rest for each page, so a long rest needs long pages.
+fn next_keys_max(page: &[Stored], rest: usize) -> usize {
     let size: usize = page.iter().map(|stored| stored.value.len()).sum();
     let fitting = limits::SCAN_PAGE_SIZE * page.len() / size.max(1);
-    fitting
-        .min(page.len() * limits::SCAN_PAGE_GROWTH)
-        .clamp(1, limits::SCAN_PAGE_KEYS_MAX)
+    let part = rest / limits::SCAN_PAGE_PART;
+
+    fitting.clamp(
+        1,
+        part.clamp(limits::SCAN_PAGE_KEYS_FIRST, limits::SCAN_PAGE_KEYS_MAX),
+    )
 }
 
 fn key(stored: &Stored) -> String {
@@ -303,10 +309,14 @@ mod tests {
     }
 
     #[test]
-    fn pages_grow_step_by_step_and_shrink_at_once() {
-        assert_eq!(next_keys_max(&page(&[1])), limits::SCAN_PAGE_GROWTH);
-        assert_eq!(next_keys_max(&page(&[1; 200])), limits::SCAN_PAGE_KEYS_MAX);
-        assert_eq!(next_keys_max(&page(&[HALF; 8])), 2);
-        assert_eq!(next_keys_max(&page(&[3 * HALF])), 1);
+    fn a_page_is_long_only_if_values_are_small_and_many_keys_are_left() {
+        let many = 100_000;
+        assert_eq!(next_keys_max(&page(&[1]), many), limits::SCAN_PAGE_KEYS_MAX);
+        assert_eq!(
+            next_keys_max(&page(&[1]), 100),
+            limits::SCAN_PAGE_KEYS_FIRST
+        );
+        assert_eq!(next_keys_max(&page(&[HALF; 8]), many), 2);
+        assert_eq!(next_keys_max(&page(&[3 * HALF]), many), 1);
     }
 }
