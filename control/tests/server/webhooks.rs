@@ -564,3 +564,29 @@ fn connections_to_a_webhook_are_reused_replaced_when_closed_and_not_kept_for_ano
         "{body}"
     );
 }
+
+#[test]
+fn the_deletion_of_a_collection_invites_a_retry_only_until_it_has_deleted_an_object() {
+    const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+    let cluster = Cluster::start(false);
+    let client = Client::of(&cluster);
+    for name in ["a", "busy"] {
+        client.create(MAPS, &json!({"metadata": {"name": name}}));
+    }
+
+    let (url, authority) = serve(|request| {
+        let is_allowed = request["oldObject"]["metadata"]["name"] != "busy";
+        json!({"allowed": is_allowed, "status": {"code": 429, "details": {"retryAfterSeconds": 1}}})
+    });
+    let webhook = configuration("Validating", &url, &authority).replace("CREATE", "DELETE");
+    let kubectl = cluster.kubectl();
+    kubectl.input(&webhook).run(&["create", "-f", "-"]);
+
+    let (code, body) = client.send("DELETE", MAPS, "");
+    assert_eq!(code, 500, "{body}");
+    assert!(body.contains("some objects are deleted already"), "{body}");
+    assert!(!body.contains("retryAfterSeconds"), "{body}");
+
+    let (code, body) = client.send("DELETE", MAPS, "");
+    assert_eq!(code, 429, "{body}");
+}

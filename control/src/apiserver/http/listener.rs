@@ -185,6 +185,7 @@ async fn handle(
 ) -> Response<ResponseBody<Body>> {
     let counted = permit.request();
     let is_http2 = request.version() == Version::HTTP_2;
+    let is_read = request.method().is_safe();
     let is_probe = matches!(route::route(request.uri().path()), route::Route::Health);
     let client = hyper::upgrade::on(&mut request);
 
@@ -237,10 +238,21 @@ async fn handle(
 
     match count(response, counted).await {
         Ok(response) => response,
-        Err(NoMemory) => count(overloaded(is_http2), permit.request())
+        Err(NoMemory) => count(too_large(is_read, is_http2), permit.request())
             .await
             .expect("the error response is small"),
     }
+}
+
+/// Replaces a response for which the port has no memory.
+fn too_large(is_read: bool, is_http2: bool) -> Response<Body> {
+    if is_read {
+        return overloaded(is_http2);
+    }
+
+    // The handler has run, so a 429 would make the client write again.
+    let why = "the write may or may not have taken effect: there is no memory for its answer";
+    respond::failure(&ApiError::internal(why))
 }
 
 fn overloaded(is_http2: bool) -> Response<Body> {
@@ -305,4 +317,22 @@ fn builder() -> auto::Builder<TokioExecutor> {
         .keep_alive_interval(limits::CLIENT_KEEP_ALIVE)
         .keep_alive_timeout(limits::CLIENT_KEEP_ALIVE);
     builder
+}
+
+#[cfg(test)]
+mod tests {
+    use http::header::RETRY_AFTER;
+
+    use super::*;
+
+    #[test]
+    fn only_a_read_whose_answer_is_dropped_invites_a_retry() {
+        let replacement = |is_read| {
+            let response = too_large(is_read, true);
+            let invites = response.headers().contains_key(RETRY_AFTER);
+            (response.status().as_u16(), invites)
+        };
+
+        assert_eq!([true, false].map(replacement), [(429, true), (500, false)]);
+    }
 }

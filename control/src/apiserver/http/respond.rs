@@ -65,20 +65,23 @@ pub(crate) fn failure(error: &ApiError) -> Response<Body> {
     }
     let mut response = json(code, &status);
 
-    let after = error
-        .details
-        .as_ref()
-        .and_then(|d| d["retryAfterSeconds"].as_u64());
-    // Clients repeat such requests by themselves. An eviction that its budget refuses has details,
-    // and must fail at once. So must a request to a Service that has no endpoints.
-    let is_transient = error.code == 429 && error.details.is_none();
-    let after = after.or(is_transient.then_some(1));
-    if let Some(seconds) = after {
+    if let Some(seconds) = retry_after_s(error) {
         response
             .headers_mut()
             .insert(RETRY_AFTER, HeaderValue::from(seconds));
     }
     response
+}
+
+/// The delay after which clients repeat the request by themselves, whatever its method.
+pub(crate) fn retry_after_s(error: &ApiError) -> Option<u64> {
+    let details = error.details.as_ref();
+    let after = details.and_then(|details| details["retryAfterSeconds"].as_u64());
+
+    // An eviction that its budget refuses has details, and must fail at once. So must a request to
+    // a Service that has no endpoints.
+    let is_transient = error.code == 429 && details.is_none();
+    after.or(is_transient.then_some(1))
 }
 
 /// The Status for a deleted object.

@@ -174,6 +174,7 @@ impl Resources {
         };
         let options = delete_options(&call, kind, &delete_body(&call, body).await?)?;
         let list_options = ListOptions::parse(kind, &call.query)?;
+        let format = response_format(&call)?;
         let mut list = self
             .api
             .list(kind, namespace, &list_options, call.undecryptable(kind))
@@ -190,18 +191,30 @@ impl Resources {
             list.items = deletable.into();
         }
 
-        let mut items = list.items.clone();
-        while let Some(entry) = items.next().await? {
-            let namespace = kind.namespaced.then_some(&*entry.namespace);
-            let key = ObjectKey::new(kind, namespace, &entry.name);
-            match self.api.delete(key, &options, &write).await {
-                Err(error) if error.code != 404 => return Err(error),
-                _ => {}
+        let mut has_deleted = false;
+        let deletion = async {
+            let mut items = list.items.clone();
+            while let Some(entry) = items.next().await? {
+                let namespace = kind.namespaced.then_some(&*entry.namespace);
+                let key = ObjectKey::new(kind, namespace, &entry.name);
+                match self.api.delete(key, &options, &write).await {
+                    Ok(_) => has_deleted = !options.dry_run,
+                    Err(error) if error.code == 404 => {}
+                    Err(error) => return Err(error),
+                }
             }
-        }
 
-        list.continue_token = None;
-        list_body::response(&call, kind, list, response_format(&call)?).await
+            list.continue_token = None;
+            list_body::response(&call, kind, list, format).await
+        };
+
+        match deletion.await {
+            // The client's repeat would also delete the successors of the objects that are gone.
+            Err(error) if has_deleted && respond::retry_after_s(&error).is_some() => Err(
+                ApiError::internal(format!("some objects are deleted already: {error}")),
+            ),
+            answer => answer,
+        }
     }
 
     async fn item(&self, call: Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
