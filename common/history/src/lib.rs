@@ -3,10 +3,13 @@
 //! The store's simulator and `kontiki bench verify` share it. It reads no clock and starts no task:
 //! they bring the connections, the time and the faults. A [`Workload`] chooses requests, a
 //! [`Client`] sends them, the caller notes them in a [`History`], and [`check()`] judges it.
+//!
+//! [`kubernetes`] does the same for the Kubernetes API.
 
 mod check;
 mod client;
 mod display;
+pub mod kubernetes;
 mod names;
 mod record;
 mod renumber;
