@@ -1,6 +1,7 @@
 //! Clusters of servers and node agents, as Kubernetes' clients see them.
 
 mod api_conformance;
+mod api_faults;
 mod block_volumes;
 mod clients;
 mod control_on_etcd;

@@ -61,6 +61,7 @@ const SLOW: &[&str] = &[
     "e2e compatibility::operated_cluster::",
     "e2e compatibility::rolling_upgrade::",
     "e2e examples::visits::",
+    "e2e kubernetes::api_faults::servers::",
     "e2e kubernetes::control_on_etcd::",
     "e2e kubernetes::controllers::",
     "e2e kubernetes::cut_off::",

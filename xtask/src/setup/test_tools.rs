@@ -76,6 +76,7 @@ const USERS: &[(&str, &[&str])] = &[
     (
         "nftables",
         &[
+            "e2e kubernetes::api_faults::servers::",
             "e2e kubernetes::dev::faults::",
             "e2e kubernetes::host_network::",
             "e2e kubernetes::network::",
