@@ -1,5 +1,5 @@
-//! `cargo xtask identity-test` and `flood` run generators of the end-to-end tests for longer than CI
-//! does, and with other seeds.
+//! `cargo xtask identity-test`, `flood` and `simulate --api` run generators of the end-to-end tests
+//! for longer than CI does, and with other seeds.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -8,6 +8,7 @@ use crate::test::Selection;
 use crate::tiers;
 
 const FLOODS: &str = "e2e program::hostile_clients::strangers::";
+const API_FAULTS: &str = "e2e kubernetes::api_faults::";
 const OPTIONS: &str = "the options are --minutes NUMBER, or --seed NUMBER";
 const MINUTES: u64 = 60;
 /// A test fails after ten minutes, so a longer run takes several.
@@ -19,6 +20,14 @@ pub fn identities(options: &[String]) -> Result<(), Failure> {
 
 pub fn floods(options: &[String]) -> Result<(), Failure> {
     repeat(FLOODS, options)
+}
+
+pub fn api_faults(options: &[String]) -> Result<(), Failure> {
+    match options {
+        // Like the other simulations.
+        [] => repeat(API_FAULTS, &["--minutes".into(), "1".into()]),
+        _ => repeat(API_FAULTS, options),
+    }
 }
 
 fn repeat(tests: &str, options: &[String]) -> Result<(), Failure> {

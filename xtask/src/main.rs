@@ -102,7 +102,8 @@ cargo xtask <command>
                    (needs Go)
   defaults check that each flag, configuration field and enabled feature gate of Kubernetes has a verdict (needs Go)
   simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
-           and --planted shows that it finds planted bugs; with --controllers first, controllers and scheduler instead
+           and --planted shows that it finds planted bugs; with --controllers first, controllers and scheduler instead;
+           with --api first, and --minutes or --seed, it checks what clients of API servers see under faults
   model-check      run spin on the model of Raft in which followers commit, and show that it finds planted bugs
   drill    put three machines through 40 seeds of accidents and operations, mended only with the printed remedies;
            takes --seed N, --seeds FIRST..END, --steps A,B, and --program with another program or commit;

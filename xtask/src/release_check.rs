@@ -65,6 +65,7 @@ const SUITES: &[Suite] = &[
         "simulate --controllers --minutes 60",
         PROGRAM,
     ),
+    suite("simulate-api", "simulate --api --minutes 30", PROGRAM),
     suite("identity-test", "identity-test", PROGRAM),
     suite("flood", "flood", PROGRAM),
 ];

@@ -1,14 +1,15 @@
 //! `cargo xtask simulate` runs the store or the controllers in their simulator, which is part of
-//! their unit tests.
+//! their unit tests. With `--api`, it runs API servers under faults, which is an end-to-end test.
 
 use crate::process::{Failure, cargo, run, step};
-use crate::{programs, setup};
+use crate::{generators, programs, setup};
 
 const STORE_TEST: &str = "simulation::campaign::the_store_keeps_its_promises";
 const CONTROLLERS_TEST: &str = "stories::faults_do_not_change_how_a_story_ends";
 
 pub fn command(rest: &[String]) -> Result<(), Failure> {
     let (part, name, rest) = match rest {
+        [flag, rest @ ..] if flag == "--api" => return generators::api_faults(rest),
         [flag, rest @ ..] if flag == "--controllers" => ("controllers", CONTROLLERS_TEST, rest),
         _ => ("store", STORE_TEST, rest),
     };
@@ -22,7 +23,7 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
         ["--planted", _] if part == "store" => rest.join(" "),
         _ => {
             return Err(Failure::new(
-                "usage: cargo xtask simulate [--controllers] [--seed NUMBER | --minutes NUMBER | --planted [BUG]]",
+                "usage: cargo xtask simulate [--controllers | --api] [--seed NUMBER | --minutes NUMBER | --planted [BUG]]",
             ));
         }
     };
