@@ -7,7 +7,7 @@ use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 
 use super::endpoints::requiring_leader;
-use super::{StoreFailure, Transport, prefix_end};
+use super::{Storage, StoreFailure, Transport, prefix_end};
 use crate::limits;
 
 /// A response on the watch stream.
@@ -40,6 +40,31 @@ pub enum WatchError {
     /// The stream broke. Resume after the last revision seen.
     #[error("watch ended: {0}")]
     Ended(String),
+}
+
+impl Storage {
+    /// Whether the store holds back a progress notification until it has sent all earlier events.
+    pub(crate) async fn orders_progress(&self) -> Result<bool, StoreFailure> {
+        let status = self.inner.endpoints.call(|mut endpoint| {
+            Box::pin(async move { endpoint.maintenance.status(pb::StatusRequest {}).await })
+        });
+
+        match status.await {
+            Ok(status) => Ok(orders_progress(&status.version)),
+            Err(outage @ StoreFailure::Unavailable(_)) => Err(outage),
+            // With authentication, etcd may keep its status from this user.
+            Err(_) => Ok(false),
+        }
+    }
+}
+
+/// etcd has done so since 3.4.25 and 3.5.8.
+fn orders_progress(version: &str) -> bool {
+    let numbers = version
+        .split(['.', '-'])
+        .map_while(|part| part.parse().ok());
+    let version: Vec<u32> = numbers.collect();
+    matches!(version[..], [3, 4, (25..)]) || version[..] >= [3, 5, 8][..]
 }
 
 /// Cancelled on drop.
@@ -149,5 +174,20 @@ impl StoreWatch {
             is_progress: false,
             is_created: false,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_fixed_releases_of_etcd_order_their_progress() {
+        for version in ["3.4.25", "3.5.8", "3.6.0-rc.1", "3.10.0"] {
+            assert!(orders_progress(version), "{version}");
+        }
+        for version in ["3.3.27", "3.4.23", "3.5.7", "", "unknown"] {
+            assert!(!orders_progress(version), "{version}");
+        }
     }
 }

@@ -1,9 +1,8 @@
 //! Three API servers in this process share a store, each through a [`Link`] that fails.
 //!
-//! The store is Kontiki's. The pinned etcd reports progress too early on a resumed watch, and a
-//! watch cache then skips events: see `WatchCache::open`. `KONTIKI_STORE=etcd` shows that, or tries
-//! the etcd of `KONTIKI_TOOLS`.
+//! The store is Kontiki's, or the pinned etcd, which reports progress too early on a resumed watch.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kontiki_control::limits::STORE_DEADLINE;
@@ -28,13 +27,18 @@ const LONG_OUTAGE: Duration = STORE_DEADLINE.saturating_add(Duration::from_secs(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_api_keeps_its_guarantees_while_its_connections_to_the_store_fail() {
-    rounds(round).await;
+    rounds(async |seed| round(seed, kontiki_store()).await).await;
 }
 
-async fn round(seed: u64) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_api_keeps_its_guarantees_while_its_connections_to_etcd_fail() {
+    rounds(async |seed| round(seed, etcd()).await).await;
+}
+
+async fn round(seed: u64, store: Command) {
     let mut random = StdRng::seed_from_u64(seed);
     let faults = Faults::new(random.random());
-    let store = start_store().await;
+    let store = start_store(store).await;
     let (_leader, leadership) = watch::channel(false);
 
     let mut links = Vec::new();
@@ -87,11 +91,7 @@ async fn round(seed: u64) {
     }
 }
 
-async fn start_store() -> StoreCluster {
-    let mut command = match std::env::var("KONTIKI_STORE").as_deref() {
-        Ok("etcd") => etcd(),
-        _ => kontiki_store(),
-    };
+async fn start_store(mut command: Command) -> StoreCluster {
     let store = StoreCluster::single(command.args(["--unsafe-no-fsync", "--log-level=error"]));
     store.await_ready(0).await;
     store

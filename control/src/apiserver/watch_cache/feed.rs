@@ -19,7 +19,7 @@ use crate::storage::encryption::Keys;
 use crate::storage::{StoreFailure, StorePosition, StoreWatch, Stored, WatchError};
 
 /// What to do after a watch has ended.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
     /// Watch from the next revision.
     Resume,
@@ -114,9 +114,6 @@ impl WatchCache {
     }
 
     /// Fills a new cache as of `from`, and applies the changes up to `until` at least.
-    ///
-    /// Older etcd reports progress too early during a replay (see [`Self::open`]), so only an event
-    /// proves that it has got there. Hence this watches all keys: then each revision has one.
     pub(super) async fn replay(
         &self,
         cluster_id: u64,
@@ -124,13 +121,23 @@ impl WatchCache {
         until: i64,
     ) -> Result<(), StoreFailure> {
         self.load(cluster_id, from).await?;
+        self.catch_up(until).await
+    }
 
+    /// Applies the changes up to `until` at least.
+    ///
+    /// Older etcd reports progress too early during a replay (see [`Self::open`]), so only an event
+    /// proves that it has got there. Hence this watches all keys: then each revision has one.
+    async fn catch_up(&self, until: i64) -> Result<(), StoreFailure> {
         let prefix = self.prefix();
-        let mut watch = self.storage.changes("", from + 1).await?;
+        let mut watch = self.storage.changes("", self.revision() + 1).await?;
         let mut updates = Vec::new();
         while self.revision() < until {
             let batch = watch.next().await;
-            let batch = batch.map_err(|error| StoreFailure::Unavailable(error.to_string()))?;
+            let batch = batch.map_err(|error| match error {
+                WatchError::Compacted(_) => StoreFailure::Compacted,
+                WatchError::Ended(_) => StoreFailure::Unavailable(error.to_string()),
+            })?;
 
             for event in batch.events {
                 if event
@@ -184,29 +191,37 @@ impl WatchCache {
         Ok(())
     }
 
-    /// Opens the watch: either after the cached revision, or from now on, followed by a list.
+    /// Opens the watch: after the cached revision, or else from now on, and then fills the gap.
     ///
-    /// The watch comes before the list, because a watch from a past revision replays events. During
-    /// such a replay, etcd before 3.4.25 and 3.5.8 answers progress requests with the store's
-    /// current revision, and the cache would skip the remaining events. A resumed watch cannot
-    /// avoid the replay and relies on a fixed etcd.
+    /// The watch comes before a list, because a watch from a past revision replays events. During
+    /// such a replay, an older etcd answers progress requests with the store's current revision,
+    /// and the cache would skip the remaining events.
     async fn open(&self, next: Next) -> Result<Option<StoreWatch>, StoreFailure> {
         let prefix = self.prefix();
-        match next {
-            Next::Resume => self
-                .storage
-                .changes(&prefix, self.revision() + 1)
-                .await
-                .map(Some),
-            Next::Relist => {
-                let mut watch = self.storage.changes(&prefix, 0).await?;
-                if !watch.next().await.is_ok_and(|first| first.is_created) {
-                    return Ok(None);
-                }
-                self.load(watch.position.cluster_id, 0).await?;
-                Ok(Some(watch))
+        if next == Next::Resume && self.storage.orders_progress().await? {
+            let resumed = self.storage.changes(&prefix, self.revision() + 1).await;
+            return resumed.map(Some);
+        }
+
+        let mut watch = self.storage.changes(&prefix, 0).await?;
+        if !watch.next().await.is_ok_and(|first| first.is_created) {
+            return Ok(None);
+        }
+
+        // A list ends the watches of all clients, so a short gap is replayed instead.
+        let start = watch.position;
+        if next == Next::Resume
+            && start.revision - self.revision() <= limits::BACKFILL_REVISIONS_MAX
+            && !self.is_restored(start).await?
+        {
+            match self.catch_up(start.revision).await {
+                Err(StoreFailure::Compacted) => {}
+                caught_up => return caught_up.map(|()| Some(watch)),
             }
         }
+
+        self.load(start.cluster_id, 0).await?;
+        Ok(Some(watch))
     }
 
     /// Applies the events of one watch until it ends. `is_obstructed` says that the last one has
@@ -215,11 +230,11 @@ impl WatchCache {
         let prefix = self.prefix();
         let Some(mut watch) = self.open(next).await? else {
             self.storage.leave_current_endpoint();
-            return Ok(Next::Relist);
+            return Ok(next);
         };
 
         // A resumed watch meets that object again, and counts only once it has got past it.
-        let mut is_following = !is_obstructed || matches!(next, Next::Relist);
+        let mut is_following = !is_obstructed || next == Next::Relist;
         self.stall.set_following(is_following);
 
         // The list already contains events up to this revision.
