@@ -194,38 +194,6 @@ pub(crate) struct Snapshot {
     pub truncated: Option<(String, usize)>,
 }
 
-impl Snapshot {
-    /// The first `limit` matches (0 for all) among `objects`, which are in key order.
-    fn page<'a>(
-        revision: i64,
-        mut objects: impl Iterator<Item = (&'a str, &'a Arc<Entry>)>,
-        filter: &Filter<'_>,
-        limit: usize,
-    ) -> Self {
-        let mut items = Vec::new();
-        let mut last = None;
-        let mut truncated = None;
-
-        while let Some((key, entry)) = objects.find(|(_, entry)| filter.accepts(entry)) {
-            // Truncate only on finding another match, so that the last page has no continue token.
-            if limit > 0 && items.len() == limit {
-                let rest = 1 + objects.count();
-                truncated = last.map(|key: &str| (key.to_owned(), rest));
-                break;
-            }
-
-            items.push(entry.clone());
-            last = Some(key);
-        }
-
-        Self {
-            revision,
-            items,
-            truncated,
-        }
-    }
-}
-
 /// Selects objects of a resource.
 #[derive(Debug)]
 pub(crate) struct Filter<'a> {
@@ -411,7 +379,7 @@ impl WatchCache {
             let found = state
                 .items
                 .get(key.as_str())
-                .filter(|e| key.as_str() >= start && filter.accepts(e))
+                .filter(|e| filter.accepts(e))
                 .cloned();
             return Snapshot {
                 revision,
@@ -427,11 +395,35 @@ impl WatchCache {
             Some(node) => state.by_node.get(node).unwrap_or(&none),
         };
 
-        let range = candidates
+        let mut items = Vec::new();
+        let mut last = None;
+        let mut range = candidates
             .range::<str, _>((Bound::Included(from), Bound::Unbounded))
-            .map(|(key, entry)| (&**key, entry))
             .take_while(|(key, _)| key.starts_with(&scope));
-        Snapshot::page(revision, range, filter, limit)
+        for (key, entry) in range.by_ref() {
+            if !filter.accepts(entry) {
+                continue;
+            }
+
+            // Truncate only on finding another match, so that the last page has no continue token.
+            if limit > 0 && items.len() == limit {
+                let rest = 1 + range.count();
+                return Snapshot {
+                    revision,
+                    items,
+                    truncated: last.map(|key: &str| (key.to_owned(), rest)),
+                };
+            }
+
+            items.push(entry.clone());
+            last = Some(&**key);
+        }
+
+        Snapshot {
+            revision,
+            items,
+            truncated: None,
+        }
     }
 
     pub(crate) fn object_count(&self) -> usize {
