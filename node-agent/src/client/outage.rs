@@ -4,11 +4,15 @@
 //! Only a write ends an outage: a server without a quorum still answers reads from its caches. The
 //! node's Lease is written every second.
 
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use tokio::sync::watch;
+
 /// Belongs to the process, like the log that it keeps quiet.
 static IS_ONGOING: AtomicBool = AtomicBool::new(false);
+static RECOVERIES: LazyLock<watch::Sender<()>> = LazyLock::new(watch::Sender::default);
 
 /// Warns about a failed request to the API, unless the line about an outage explains it.
 macro_rules! warn_unless_outage {
@@ -24,6 +28,11 @@ pub(crate) use warn_unless_outage;
 
 pub(crate) fn is_ongoing() -> bool {
     IS_ONGOING.load(Ordering::Relaxed)
+}
+
+/// Changes whenever an outage ends.
+pub(crate) fn recoveries() -> watch::Receiver<()> {
+    RECOVERIES.subscribe()
 }
 
 /// Tells outages from the outcomes of requests. One that was sent before the last change says
@@ -48,6 +57,7 @@ impl Outage {
                 "the API is back after {:.1} s",
                 length.as_secs_f64()
             );
+            RECOVERIES.send_replace(());
         }
     }
 

@@ -8,20 +8,20 @@ use std::future::ready;
 
 use futures::stream::{BoxStream, StreamExt as _};
 use k8s_openapi::api::core::v1::Node;
-use kontiki_rules::backoff::Backoff;
 use kontiki_rules::objects;
 use kube::core::{ApiResource, DynamicResourceScope, ObjectMeta};
-use kube::runtime::WatchStreamExt as _;
 use kube::runtime::watcher::{Config, Error, Event, watcher};
 use kube::{Api, Client, Resource};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use tokio::sync::watch::Receiver;
 
 use crate::client::api_backoff::ApiBackoff;
+use crate::client::outage;
 use crate::client::resumption::for_watcher;
-use crate::limits::{API_RETRY_FIRST, API_RETRY_MAX, WATCH_TIMEOUT_S};
+use crate::limits::WATCH_TIMEOUT_S;
 
 pub(crate) type Events<K> = BoxStream<'static, Result<Event<K>, Error>>;
 
@@ -33,7 +33,7 @@ pub(crate) trait Kind:
 impl<K: Resource<DynamicType = ()> + DeserializeOwned + Send + 'static> Kind for K {}
 
 pub(crate) fn watch_all<K: Kind>(client: &Client, config: Config) -> Events<K> {
-    events(client, None, config)
+    events(client, None, config, outage::recoveries())
 }
 
 pub(crate) fn watch_namespace<K: Kind>(
@@ -41,7 +41,12 @@ pub(crate) fn watch_namespace<K: Kind>(
     namespace: &str,
     config: Config,
 ) -> Events<K> {
-    events(client, Some(namespace.to_owned()), config)
+    events(
+        client,
+        Some(namespace.to_owned()),
+        config,
+        outage::recoveries(),
+    )
 }
 
 /// Each version of a Node, while it exists.
@@ -79,17 +84,24 @@ pub(crate) fn watch_node_or_absence(
         .boxed()
 }
 
-fn events<K: Kind>(client: &Client, namespace: Option<String>, config: Config) -> Events<K> {
+fn events<K: Kind>(
+    client: &Client,
+    namespace: Option<String>,
+    config: Config,
+    recoveries: Receiver<()>,
+) -> Events<K> {
     let client = client.clone();
     let resource = ApiResource::erase::<K>(&());
 
-    // kube-runtime's backoff starts over at each `Init`, so it does not slow down lists that fail.
-    let mut list_backoff = Backoff::new(API_RETRY_FIRST, API_RETRY_MAX);
+    // The first starts over at each event, also at `Init`, so it does not slow down lists that fail.
+    let mut watch_backoff = ApiBackoff::new(recoveries.clone());
+    let mut list_backoff = ApiBackoff::new(recoveries);
 
     Box::pin(async_stream::stream! {
         loop {
             let mut events = unparsed(&client, &resource, namespace.as_deref(), config.clone());
             while let Some(event) = events.next().await {
+                let has_failed = event.is_err();
                 let event = event.and_then(parse);
                 if matches!(event, Ok(Event::InitDone)) {
                     list_backoff.reset();
@@ -101,9 +113,15 @@ fn events<K: Kind>(client: &Client, namespace: Option<String>, config: Config) -
                 if list_failed {
                     break;
                 }
+
+                if has_failed {
+                    watch_backoff.pause().await;
+                } else {
+                    watch_backoff.reset();
+                }
             }
 
-            tokio::time::sleep(list_backoff.next_delay()).await;
+            list_backoff.pause().await;
         }
     })
 }
@@ -120,8 +138,7 @@ fn unparsed(
         None => Api::all_with(client, resource),
     };
 
-    let events = watcher(api, config.timeout(WATCH_TIMEOUT_S));
-    events.backoff(ApiBackoff::default()).boxed()
+    watcher(api, config.timeout(WATCH_TIMEOUT_S)).boxed()
 }
 
 fn parse<K: Kind>(event: Event<Unparsed>) -> Result<Event<K>, Error> {
@@ -227,6 +244,7 @@ mod tests {
     use kube::client::Body;
 
     use super::*;
+    use crate::limits::API_RETRY_FIRST;
 
     fn pod(name: &str, version: &str) -> Value {
         json!({"metadata": {"name": name, "resourceVersion": version}})
@@ -256,11 +274,17 @@ mod tests {
             Ok(Event::Delete(pod)) => format!("-{}", pod.name_any()),
             Err(_) => "error".to_owned(),
         };
-        watch_namespace(&client, "team", Config::default())
-            .take(count)
-            .map(describe)
-            .collect()
-            .await
+        let (_, no_recoveries) = tokio::sync::watch::channel(());
+        events(
+            &client,
+            Some("team".into()),
+            Config::default(),
+            no_recoveries,
+        )
+        .take(count)
+        .map(describe)
+        .collect()
+        .await
     }
 
     #[tokio::test]
