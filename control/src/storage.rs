@@ -561,7 +561,7 @@ impl Storage {
         let (index, endpoint) = self.inner.endpoints.current();
         let mut client = endpoint.watch.clone();
 
-        let opened = StoreWatch::open(&mut client, prefix, start_revision, prev_kv).await;
+        let opened = StoreWatch::open(&mut client, index, prefix, start_revision, prev_kv).await;
         if opened.is_err() {
             self.inner.endpoints.leave(index);
         }
@@ -574,7 +574,7 @@ impl Storage {
         &self.inner.restores
     }
 
-    /// Call when a watch broke: the next one uses another endpoint.
+    /// Makes the next call use another endpoint.
     pub fn leave_current_endpoint(&self) {
         self.inner.endpoints.leave(self.inner.endpoints.current().0);
     }

@@ -37,9 +37,10 @@ impl Revocations {
 
         let following = async move {
             loop {
-                let ended = this.follow(opened).await;
+                let (mut watch, listed) = opened;
+                let ended = this.follow(&mut watch, listed).await;
                 tracing::debug!(%ended, "the watch on revoked certificates ended");
-                storage.leave_current_endpoint();
+                storage.leave_endpoint_of(&watch);
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 opened = this.open(&storage).await;
             }
@@ -75,7 +76,7 @@ impl Revocations {
         Ok((watch, revision))
     }
 
-    async fn follow(&self, (mut watch, listed): (StoreWatch, i64)) -> WatchError {
+    async fn follow(&self, watch: &mut StoreWatch, listed: i64) -> WatchError {
         loop {
             let events = match watch.next().await {
                 Ok(batch) => batch.events,

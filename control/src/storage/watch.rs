@@ -43,6 +43,12 @@ pub enum WatchError {
 }
 
 impl Storage {
+    /// Moves on from the endpoint of a broken watch, unless calls have left it already. All watches
+    /// of a member break together, and would otherwise lead back to it in turn.
+    pub(crate) fn leave_endpoint_of(&self, watch: &StoreWatch) {
+        self.inner.endpoints.leave(watch.endpoint);
+    }
+
     /// Whether the store holds back a progress notification until it has sent all earlier events.
     pub(crate) async fn orders_progress(&self) -> Result<bool, StoreFailure> {
         let status = self.inner.endpoints.call(|mut endpoint| {
@@ -72,11 +78,14 @@ pub struct StoreWatch {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: tonic::Streaming<pb::WatchResponse>,
     pub position: StorePosition,
+    /// The index of its endpoint.
+    endpoint: usize,
 }
 
 impl StoreWatch {
     pub(super) async fn open(
         client: &mut WatchClient<Transport>,
+        endpoint: usize,
         prefix: &str,
         start_revision: i64,
         prev_kv: bool,
@@ -107,6 +116,7 @@ impl StoreWatch {
             requests,
             responses: opened?.into_inner(),
             position: StorePosition::default(),
+            endpoint,
         })
     }
 

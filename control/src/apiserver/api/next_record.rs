@@ -63,7 +63,7 @@ impl Journal {
         let mut watch = self.storage.changes(PREFIX, 0).await?;
         loop {
             let batch = watch.next().await.map_err(|ended| {
-                self.storage.leave_current_endpoint();
+                self.storage.leave_endpoint_of(&watch);
                 StoreFailure::Unavailable(ended.to_string())
             })?;
             // Any revision before the watch may have had a record.

@@ -205,6 +205,7 @@ impl WatchCache {
 
         let mut watch = self.storage.changes(&prefix, 0).await?;
         if !watch.next().await.is_ok_and(|first| first.is_created) {
+            self.storage.leave_endpoint_of(&watch);
             return Ok(None);
         }
 
@@ -229,7 +230,6 @@ impl WatchCache {
     async fn follow(&self, next: Next, is_obstructed: bool) -> Result<Next, StoreFailure> {
         let prefix = self.prefix();
         let Some(mut watch) = self.open(next).await? else {
-            self.storage.leave_current_endpoint();
             return Ok(next);
         };
 
@@ -265,7 +265,7 @@ impl WatchCache {
                         why,
                         "the watch on the store ended"
                     );
-                    self.storage.leave_current_endpoint();
+                    self.storage.leave_endpoint_of(&watch);
                     return Ok(Next::Resume);
                 }
             };
