@@ -191,6 +191,7 @@ type HandlerResult = Result<Response<Body>, ApiError>;
 pub(crate) struct Call {
     method: Method,
     uri: Uri,
+    version: http::Version,
     headers: HeaderMap,
     query: Vec<(String, String)>,
     user: User,

@@ -3,8 +3,8 @@
 use std::io::Read as _;
 
 use flate2::read::GzDecoder;
-use http::Request;
-use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING};
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH};
+use http::{Request, Version};
 use http_body_util::BodyExt as _;
 use kontiki_control::limits::WATCH_WINDOW_BYTES_MAX;
 use kube::Client;
@@ -172,5 +172,25 @@ async fn a_large_list_is_streamed_also_with_gzip() {
     decoder.read_to_end(&mut text).unwrap();
     let again: Value = serde_json::from_slice(&text).unwrap();
     assert!(again["items"] == list["items"]);
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_list_in_yaml_has_a_length_where_nothing_else_shows_its_end() {
+    let world = World::single().await;
+    let admin = world.admin(0).await;
+    let map = json!({"metadata": {"name": "large"}, "data": {"text": "x".repeat(MAP_SIZE)}});
+    create(&admin, MAPS, map).await;
+
+    for (version, has_length) in [(Version::HTTP_10, true), (Version::HTTP_11, false)] {
+        let request = Request::get(MAPS).header(ACCEPT, "application/yaml");
+        let request = request.version(version).body(Body::empty()).unwrap();
+        let (head, body) = admin.send(request).await.unwrap().into_parts();
+
+        let size = body.collect_bytes().await.unwrap().len();
+        let expected = has_length.then(|| size.into());
+        assert!(size > MAP_SIZE);
+        assert_eq!(head.headers.get(CONTENT_LENGTH), expected.as_ref());
+    }
     world.stop().await;
 }

@@ -38,7 +38,7 @@ pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
 }
 
 /// Encodes a list item by item. Lists are not in the table: each has a `ListMeta` and its items.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ListEncoder {
     gvk: Gvk,
     metadata_tag: u16,

@@ -207,6 +207,7 @@ impl HttpServer {
         let call = Call {
             method: parts.method,
             uri: parts.uri,
+            version: parts.version,
             headers: parts.headers,
             query,
             user,

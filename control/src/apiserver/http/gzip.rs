@@ -31,8 +31,10 @@ pub(super) fn is_accepted(headers: &HeaderMap) -> bool {
 
 /// Compresses a streamed list, or a body that is already in memory. Other streams have no size, and
 /// proxied responses bring their own length.
-pub(super) async fn compress(response: Response<Body>) -> Response<Body> {
+pub(super) async fn compress(mut response: Response<Body>) -> Response<Body> {
     if response.extensions().get::<IsStreamed>().is_some() {
+        // The trailer of gzip shows whether the body is whole.
+        response.headers_mut().remove(CONTENT_LENGTH);
         return labelled(response.map(compressed_stream));
     }
 

@@ -15,7 +15,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{poll_fn, try_unfold};
-use http::{HeaderValue, StatusCode};
+use http::header::CONTENT_LENGTH;
+use http::{HeaderValue, StatusCode, Version};
 use kontiki_kinds::catalog::Kind;
 use kontiki_schema::status::ApiError;
 use serde_json::json;
@@ -62,6 +63,13 @@ pub(super) async fn response(
     });
 
     let mut response = respond::bytes(StatusCode::OK, content_type, Bytes::new());
+
+    // HTTP/1.0 ends a body by closing the connection, and a part of a list in YAML is a valid list.
+    if encoding == Encoding::Yaml && call.version == Version::HTTP_10 {
+        let size = encoder.measure().await?;
+        response.headers_mut().insert(CONTENT_LENGTH, size.into());
+    }
+
     *response.body_mut() = streamed(encoder, list.hold, limits::REQUEST_TIMEOUT_MAX);
     response.extensions_mut().insert(IsStreamed);
     Ok(response)

@@ -18,6 +18,7 @@ use crate::apiserver::http::respond;
 use crate::apiserver::watch_cache::Entry;
 use crate::{clock, limits};
 
+#[derive(Clone)]
 pub(super) struct Encoder {
     view: View,
     syntax: Syntax,
@@ -28,6 +29,7 @@ pub(super) struct Encoder {
 }
 
 /// What the list shows of its objects.
+#[derive(Clone)]
 struct View {
     kind: Arc<Kind>,
     format: Format,
@@ -37,6 +39,7 @@ struct View {
     typed_start: String,
 }
 
+#[derive(Clone)]
 enum Syntax {
     Json {
         has_items: bool,
@@ -83,6 +86,16 @@ impl Encoder {
             self.out.reserve(self.items.size());
         }
         Ok(self.next_chunk(usize::MAX).await?.unwrap_or_default())
+    }
+
+    /// The size of all chunks, for which it encodes a copy.
+    pub(super) async fn measure(&self) -> Result<usize, ApiError> {
+        let mut copy = self.clone();
+        let mut size = 0;
+        while let Some(chunk) = copy.next_chunk(limits::LIST_CHUNK_SIZE).await? {
+            size += chunk.len();
+        }
+        Ok(size)
     }
 
     /// Encodes objects until they amount to `size` in the cache, which bounds the work in any

@@ -69,6 +69,7 @@ async fn chunks_of_any_size_add_up_to_the_list() {
 
                 for (size, chunk_count) in [(1, count + 1), (usize::MAX, 1)] {
                     let mut encoder = encoder(&cache, format, encoding).await;
+                    assert_eq!(encoder.measure().await, Ok(expected.len()));
                     let mut chunks = Vec::new();
                     while let Some(chunk) = encoder.next_chunk(size).await.unwrap() {
                         chunks.push(chunk);
