@@ -52,9 +52,13 @@ impl Connection {
     }
 
     async fn get(&mut self, query: &str) -> Response<Incoming> {
+        self.try_get(query).await.unwrap()
+    }
+
+    async fn try_get(&mut self, query: &str) -> hyper::Result<Response<Incoming>> {
         let request = Request::get(format!("{}?{query}", self.url));
         let request = request.body(Empty::new()).unwrap();
-        self.requests.send_request(request).await.unwrap()
+        self.requests.send_request(request).await
     }
 }
 
@@ -101,8 +105,13 @@ async fn a_watch_outlasts_an_election_and_ends_when_its_server_loses_the_quorum(
     assert_eq!(refusal.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert!(refusal.headers().contains_key(RETRY_AFTER));
     drop(refusal);
-    let closed = timeout(TIMEOUT, connection.closed).await;
-    closed.unwrap().unwrap().unwrap();
+
+    // The cache may stall some seconds before the server finds itself cut off. A client retries.
+    eventually("the server closes the connection", async || {
+        drop(connection.try_get("watch=1&resourceVersion=0").await);
+        connection.closed.is_finished()
+    })
+    .await;
 
     signal(dev.pid(other), Signal::CONT);
     eventually("the server serves watches again", async || {

@@ -6,12 +6,13 @@ use futures::future::join_all;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use kontiki_control::server::{ControlConfig, ControlPlane};
+use kontiki_control::storage::{Storage, Written};
 use kontiki_controllers::io::JOB_VERSION;
 use kontiki_eventually::eventually;
 use kube::Client;
 use serde_json::{Value, json};
 
-use crate::support::world::{Reply, World, call, create, send};
+use crate::support::world::{Reply, World, call, create, send, start_etcd};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -684,4 +685,16 @@ async fn outdated_options_and_versions_get_upstreams_codes() {
         assert_eq!(code, expected, "{method} {path}: {answer}");
     }
     world.stop().await;
+}
+
+#[tokio::test]
+async fn a_write_moves_on_from_an_endpoint_that_refuses_the_connection() {
+    let etcd = start_etcd();
+    etcd.await_ready(0).await;
+    let closed = format!("http://127.0.0.1:{}", kontiki_eventually::free_port());
+    let storage = Storage::connect(&[closed, etcd.client_url(0)]).unwrap();
+
+    let written = storage.create("key", "value", &[], 0).await;
+
+    assert!(matches!(written, Ok(Written::Done(_))), "{written:?}");
 }
