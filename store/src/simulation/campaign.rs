@@ -18,6 +18,8 @@ const ARGUMENTS: &str = "KONTIKI_SIMULATE";
 const FIXED_SEEDS: std::ops::Range<u64> = 0..3;
 /// This is not a time, so that the verdict does not depend on the machine's speed.
 const PLANTED_SEEDS: u64 = 1000;
+/// Random faults hardly ever show these bugs, so written stories look for them.
+const LEFT_TO_STORIES: &[Bug] = &[Bug::WithdrawalHitsLaterCall];
 
 /// A campaign of this many seeds fails unless it has reached every fault and every one of
 /// [`RARE_PATHS`].
@@ -68,7 +70,8 @@ fn the_store_keeps_its_promises() {
             );
         }
         ["--planted"] => {
-            let missed: Vec<_> = BUGS.iter().filter(|bug| !is_found(**bug)).collect();
+            let sought = BUGS.iter().filter(|bug| !LEFT_TO_STORIES.contains(bug));
+            let missed: Vec<_> = sought.filter(|bug| !is_found(**bug)).collect();
             assert!(missed.is_empty(), "not found: {missed:?}");
         }
         ["--planted", name] => {
