@@ -1,0 +1,261 @@
+//! Starts clusters of Kontiki or etcd on this machine.
+
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use tempfile::TempDir;
+
+use super::member::{Member, spawn};
+use super::{Description, START_TIMEOUT, Server};
+use crate::access::Access;
+use crate::distance::Distance;
+use crate::isolation::{Isolation, Site};
+use crate::measure::{Usage, micros};
+
+/// More than any load needs.
+const QUOTA_BYTES: u64 = 8 << 30;
+
+/// The settings of a cluster that is started.
+#[derive(Clone, Copy)]
+pub(crate) struct Shape {
+    pub members: usize,
+    pub quota_bytes: u64,
+    /// For a member that starts again, with data.
+    pub start_timeout: Duration,
+}
+
+impl Shape {
+    const USUAL: Self = Self {
+        members: 3,
+        quota_bytes: QUOTA_BYTES,
+        start_timeout: START_TIMEOUT,
+    };
+}
+
+pub(crate) struct Servers {
+    servers: Vec<Server>,
+    shape: Shape,
+    isolation: Isolation,
+    /// Between the members.
+    distance: Option<Distance>,
+    /// Removed on drop.
+    dir: Option<TempDir>,
+}
+
+impl Servers {
+    pub(crate) fn running(servers: Vec<Server>) -> Self {
+        Self {
+            servers,
+            shape: Shape::USUAL,
+            isolation: Isolation::Shared,
+            distance: None,
+            dir: None,
+        }
+    }
+
+    /// Starts three members of Kontiki, and three of the program `etcd` if given, with their
+    /// default settings.
+    pub(crate) async fn start(
+        isolation: Isolation,
+        dir: Option<&Path>,
+        etcd: Option<&Path>,
+        round_trip: Option<Duration>,
+    ) -> Result<Self> {
+        let mut servers = Self::none(isolation, dir)?;
+        servers.distance = round_trip.map(Distance::new).transpose()?;
+        servers.add_kontiki().await?;
+        if let Some(etcd) = etcd {
+            servers.add("etcd", etcd, &[]).await?;
+        }
+        Ok(servers)
+    }
+
+    /// Starts three members of the program `etcd` if given, and otherwise of Kontiki.
+    pub(crate) async fn start_one(
+        isolation: Isolation,
+        dir: Option<&Path>,
+        etcd: Option<&Path>,
+    ) -> Result<Self> {
+        Self::none(isolation, dir)?.with_one(etcd).await
+    }
+
+    /// [`Servers::start_one`] with other settings.
+    pub(crate) async fn start_shaped(
+        shape: Shape,
+        dir: &Path,
+        etcd: Option<&Path>,
+    ) -> Result<Self> {
+        let none = Self::none(Isolation::Shared, Some(dir))?;
+        Self { shape, ..none }.with_one(etcd).await
+    }
+
+    async fn with_one(mut self, etcd: Option<&Path>) -> Result<Self> {
+        match etcd {
+            Some(etcd) => self.add("etcd", etcd, &[]).await?,
+            None => self.add_kontiki().await?,
+        }
+        Ok(self)
+    }
+
+    fn none(isolation: Isolation, dir: Option<&Path>) -> Result<Self> {
+        let mut builder = tempfile::Builder::new();
+        let builder = builder.prefix("kontiki-bench-");
+        let dir = match dir {
+            Some(dir) => builder
+                .tempdir_in(dir)
+                .with_context(|| format!("cannot use {}", dir.display()))?,
+            None => builder
+                .tempdir()
+                .context("cannot use the temporary directory")?,
+        };
+        Ok(Self {
+            servers: Vec::new(),
+            shape: Shape::USUAL,
+            isolation,
+            distance: None,
+            dir: Some(dir),
+        })
+    }
+
+    async fn add_kontiki(&mut self) -> Result<()> {
+        let own = std::env::current_exe().context("cannot locate this program's executable")?;
+        self.add("kontiki", &own, &["store"]).await
+    }
+
+    async fn add(&mut self, name: &str, program: &Path, first: &[&str]) -> Result<()> {
+        let dir = self
+            .dir
+            .as_ref()
+            .expect("there is a directory when members are started")
+            .path()
+            .join(name);
+        std::fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        let sites = self.isolation.sites(&dir, self.shape.members)?;
+
+        let url = |address: SocketAddr| format!("http://{address}");
+        let endpoints: Vec<String> = sites.iter().map(|site| url(site.clients)).collect();
+        let advertise = |site: &Site| {
+            self.distance
+                .as_ref()
+                .map_or(Ok(site.peers), |far| far.relay_to(site.peers))
+        };
+        let advertised: Vec<SocketAddr> = sites.iter().map(advertise).collect::<Result<_>>()?;
+        let cluster: Vec<String> = advertised
+            .iter()
+            .enumerate()
+            .map(|(i, peers)| format!("m{i}={}", url(*peers)))
+            .collect();
+
+        let mut members = Vec::new();
+        for (
+            i,
+            Site {
+                clients,
+                peers,
+                data_dir,
+                link,
+                disk,
+            },
+        ) in sites.into_iter().enumerate()
+        {
+            let words = |flags: &[(&str, String)]| -> Vec<OsString> {
+                flags
+                    .iter()
+                    .flat_map(|(flag, value)| [format!("--{flag}").into(), value.into()])
+                    .collect()
+            };
+            let mut arguments: Vec<OsString> = first.iter().map(OsString::from).collect();
+            arguments.extend(words(&[
+                ("name", format!("m{i}")),
+                ("data-dir", data_dir.display().to_string()),
+                ("listen-client-urls", url(clients)),
+                ("advertise-client-urls", url(clients)),
+                ("listen-peer-urls", url(peers)),
+                ("initial-advertise-peer-urls", url(advertised[i])),
+                ("initial-cluster", cluster.join(",")),
+                ("quota-backend-bytes", self.shape.quota_bytes.to_string()),
+            ]));
+
+            let log = dir.join(format!("m{i}.log"));
+            let child = spawn(program, &arguments, &log, link.as_ref(), disk.as_ref())?;
+            members.push(Member {
+                program: program.to_owned(),
+                arguments,
+                data_dir,
+                peer_url: url(advertised[i]),
+                log,
+                child,
+                link,
+                disk,
+            });
+        }
+
+        let command = Some(members[0].command());
+        let description = Description {
+            name: name.to_owned(),
+            endpoints,
+            command,
+            ..Description::default()
+        };
+        let mut server = Server {
+            description,
+            access: Access::default(),
+            members,
+            dir: Some(dir),
+            start_timeout: START_TIMEOUT,
+            prefers_follower: false,
+        };
+
+        for i in 0..self.shape.members {
+            server.await_ready(i).await?;
+        }
+        server.start_timeout = self.shape.start_timeout;
+        server.description.round_trip_us = self.distance.as_ref().map(|far| micros(far.round_trip));
+        server.description.idle_bytes =
+            Usage::by(&server.pids()).map(|usage| usage.resident_bytes());
+        // After that, since the first scrape takes memory.
+        server.identify().await?;
+        self.servers.push(server);
+        Ok(())
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.servers.len()
+    }
+
+    pub(crate) fn get(&self, which: usize) -> &Server {
+        &self.servers[which]
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Server> {
+        self.servers.iter()
+    }
+
+    pub(crate) fn get_mut(&mut self, which: usize) -> &mut Server {
+        &mut self.servers[which]
+    }
+
+    pub(crate) fn describe(&self) -> Vec<Description> {
+        self.servers
+            .iter()
+            .map(|server| server.description.clone())
+            .collect()
+    }
+
+    /// Kills all members. Their data is no longer needed, and members of etcd that shut down
+    /// together wait for each other.
+    pub(crate) async fn stop(mut self) -> Result<()> {
+        let members = self
+            .servers
+            .iter_mut()
+            .flat_map(|server| &mut server.members);
+        let ended = members.map(|member| member.child.kill());
+        futures::future::try_join_all(ended)
+            .await
+            .context("cannot stop a member")?;
+        Ok(())
+    }
+}
