@@ -18,6 +18,7 @@
 //! - A lease that lasts too long, a keep-alive that succeeds after a revoke, and a watch that stops
 //!   delivering.
 
+mod aborted;
 mod evidence;
 mod gaps;
 mod keys;
@@ -29,7 +30,9 @@ mod source;
 mod tests;
 mod watches;
 
-use crate::{History, Violation};
+use std::collections::BTreeSet;
+
+use crate::{Anomaly, Finding, Guarantee, History, Violation};
 use evidence::Evidence;
 use gaps::Gaps;
 use leases::Leases;
@@ -44,14 +47,77 @@ use real_time::RealTime;
 /// # Panics
 /// If two requests write the same value.
 pub fn check(history: &History) -> Result<(), Violation> {
-    watches::check(history)?;
-    let evidence = Evidence::collect(history)?;
+    let first = watches::check(history).into_iter().next();
+    match first.or_else(|| contradictions(history).into_iter().next()) {
+        Some(finding) => Err(finding.violation),
+        None => Ok(()),
+    }
+}
+
+/// Like [`check`], but goes on after a violation, and returns one of each [`Anomaly`] that it
+/// finds. One bug often shows as several.
+///
+/// # Panics
+/// If two requests write the same value.
+pub fn findings(history: &History) -> Vec<Finding> {
+    let mut findings = watches::check(history);
+    findings.extend(aborted::check(history));
+
+    // Nothing can be built on evidence that contradicts itself. Without the watches, and then
+    // without the replicas, the rest may be consistent enough to show what else is wrong.
+    let contradicted = contradictions(history);
+    if !contradicted.is_empty() {
+        findings.extend(contradicted);
+
+        let mut rest = history.clone();
+        rest.watches.clear();
+        findings.extend(contradictions(&rest));
+        rest.replicas.clear();
+        findings.extend(contradictions(&rest));
+    }
+
+    let mut seen = BTreeSet::new();
+    findings.retain(|finding| seen.insert(finding.anomaly));
+    findings
+}
+
+/// The first violation of each rule whose premises hold.
+fn contradictions(history: &History) -> Vec<Finding> {
+    let evidence = match Evidence::collect(history) {
+        Ok(evidence) => evidence,
+        Err(violation) => return vec![Finding::of(violation)],
+    };
+
     let real_time = RealTime::new(history);
-    real_time.check(history, &evidence)?;
+    let mut findings = Vec::new();
+    if let Err(violation) = real_time.check(history, &evidence) {
+        let anomaly = match violation.guarantee {
+            Guarantee::Linearizability => Anomaly::StaleRead,
+            _ => Anomaly::WrongRevision,
+        };
+        findings.push(Finding { anomaly, violation });
+    }
+
     let gaps = Gaps::new(&evidence);
-    let spans = keys::check(history, &evidence, &gaps)?;
+    let spans = match keys::check(history, &evidence, &gaps) {
+        Ok(spans) => spans,
+        Err(violation) => {
+            findings.push(Finding::of(violation));
+            return findings;
+        }
+    };
+
     let leases = Leases::new(history, &spans);
-    leases.check(history, &real_time, &spans)?;
-    removals::check(history, &evidence, &gaps, &real_time, &leases, &spans)?;
-    gaps::check_fillable(history, &evidence, &real_time, &leases)
+    let verdicts = [
+        leases.check(history, &real_time, &spans),
+        removals::check(history, &evidence, &gaps, &real_time, &leases, &spans),
+        gaps::check_fillable(history, &evidence, &real_time, &leases),
+    ];
+    findings.extend(
+        verdicts
+            .into_iter()
+            .filter_map(Result::err)
+            .map(Finding::of),
+    );
+    findings
 }

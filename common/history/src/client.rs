@@ -2,7 +2,10 @@
 //!
 //! It has no timeouts and never retries, because a retried write could take effect twice.
 
+mod watch;
+
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use futures::channel::mpsc;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
@@ -12,10 +15,12 @@ use kontiki_api::etcdserverpb::watch_request::RequestUnion;
 use tonic::body::Body;
 use tonic::client::GrpcService;
 use tonic::codegen::{Body as HttpBody, StdError};
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
+pub use self::watch::{Multiplexed, Watching};
+use self::watch::{Stream, enqueue};
 use crate::names::{NO_REVISION, Names, revision};
-use crate::{Delivery, Outcome, Replica, Request, Response, Revision};
+use crate::{Outcome, Replica, Request, Response, Revision};
 
 const DIRECTORY: &str = "verify";
 
@@ -117,30 +122,47 @@ where
 
     /// Watches all keys on a new stream, starting with the revision `from`.
     pub fn watch(&self, from: Revision) -> impl Future<Output = Result<Watching, Status>> + use<T> {
+        let create = pb::WatchCreateRequest {
+            progress_notify: true,
+            prev_kv: self.previous_values,
+            ..self.names.watch(from)
+        };
+        let previous_values = self.previous_values;
+        self.open(vec![create])
+            .map_ok(move |stream| Watching::new(stream, previous_values))
+    }
+
+    /// Opens `count` equal watches on one new stream.
+    pub fn watch_multiplexed(
+        &self,
+        from: Revision,
+        count: u16,
+    ) -> impl Future<Output = Result<Multiplexed, Status>> + use<T> {
+        let creates = (0..count).map(|index| pb::WatchCreateRequest {
+            watch_id: Multiplexed::watch_id(index),
+            ..self.names.watch(from)
+        });
+        self.open(creates.collect())
+            .map_ok(move |stream| Multiplexed::new(stream, count))
+    }
+
+    fn open(
+        &self,
+        creates: Vec<pb::WatchCreateRequest>,
+    ) -> impl Future<Output = Result<Stream, Status>> + use<T> {
         let mut watch = WatchClient::new(self.service.clone());
         let names = self.names.clone();
-        let previous_values = self.previous_values;
         async move {
-            let pb::RangeRequest { key, range_end, .. } = names.list(false);
-            let create = pb::WatchCreateRequest {
-                key,
-                range_end,
-                start_revision: from,
-                progress_notify: true,
-                prev_kv: previous_values,
-                ..Default::default()
-            };
-
             let (requests, queued) = mpsc::unbounded();
-            enqueue(&requests, RequestUnion::CreateRequest(create));
+            for create in creates {
+                enqueue(&requests, RequestUnion::CreateRequest(create));
+            }
+
             let responses = watch.watch(queued).await?.into_inner();
-            Ok(Watching {
+            Ok(Stream {
                 requests,
                 responses,
                 names,
-                previous_values,
-                pending: None,
-                ended: false,
             })
         }
     }
@@ -266,6 +288,14 @@ where
                 };
                 Ok(names.transacted(KvClient::new(service).txn(pair).await?.into_inner()))
             }
+            Request::PutAfterRead {
+                key,
+                revision,
+                value,
+            } => {
+                let both = names.put_after_read(key, revision, value);
+                Ok(names.transacted(KvClient::new(service).txn(both).await?.into_inner()))
+            }
             Request::Grant { lease, ttl_s } => {
                 let grant = pb::LeaseGrantRequest {
                     id: lease,
@@ -317,80 +347,15 @@ where
     }
 }
 
-/// An open watch. Dropping it closes the stream.
-#[derive(Debug)]
-pub struct Watching {
-    requests: mpsc::UnboundedSender<pb::WatchRequest>,
-    responses: Streaming<pb::WatchResponse>,
-    names: Names,
-    previous_values: bool,
-    /// The second delivery of the last response.
-    pending: Option<Delivery>,
-    ended: bool,
-}
-
-impl Watching {
-    /// The next delivery, or `None` once the watch has ended or failed. Cancel-safe.
-    pub async fn next(&mut self) -> Option<Delivery> {
-        if let Some(pending) = self.pending.take() {
-            return Some(pending);
-        }
-
-        while !self.ended {
-            let Ok(Some(response)) = self.responses.message().await else {
-                break;
-            };
-            self.ended = response.canceled || response.compact_revision != 0;
-            if response.compact_revision != 0 {
-                return Some(Delivery::Compacted(response.compact_revision));
-            }
-            if !response.events.is_empty() {
-                let previous = response
-                    .events
-                    .iter()
-                    .filter_map(|event| self.names.previous(event));
-                self.pending = self
-                    .previous_values
-                    .then(|| Delivery::Previous(previous.collect()));
-                return Some(Delivery::Events(
-                    response
-                        .events
-                        .iter()
-                        .map(|event| self.names.event(event))
-                        .collect(),
-                ));
-            }
-            if !response.created && !response.canceled {
-                return Some(Delivery::Progress(revision(response.header)));
-            }
-        }
-        self.ended = true;
-        None
-    }
-
-    /// Asks for a [`Delivery::Progress`]. A member ignores this while the watch lags.
-    pub fn request_progress(&self) {
-        enqueue(
-            &self.requests,
-            RequestUnion::ProgressRequest(pb::WatchProgressRequest {}),
-        );
-    }
-}
-
-fn enqueue(requests: &mpsc::UnboundedSender<pb::WatchRequest>, request: RequestUnion) {
-    // It fails only if the stream has ended, which the responses show.
-    let _ = requests.unbounded_send(pb::WatchRequest {
-        request_union: Some(request),
-    });
-}
-
 /// Only verdicts of the state machine are certain. Even "no leader" or "no space" can follow a
 /// proposal.
 fn failure(request: &Request, status: &Status) -> Outcome {
     let reason = format!("{:?}: {}", status.code(), status.message());
     match (request, status.code()) {
         (Request::Get { .. } | Request::List | Request::Page { .. }, _)
-        | (Request::Compact { .. }, Code::OutOfRange) => Outcome::Refused(reason),
+        | (Request::Compact { .. } | Request::PutAfterRead { .. }, Code::OutOfRange) => {
+            Outcome::Refused(reason)
+        }
         (_, Code::NotFound) if status.message() == "etcdserver: requested lease not found" => {
             Outcome::Done(Response::NoSuchLease)
         }

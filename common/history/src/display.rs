@@ -59,6 +59,11 @@ impl Display for Request {
                 keys: [first, second],
                 value,
             } => write!(f, "put {first},{second}={value}"),
+            Self::PutAfterRead {
+                key,
+                revision,
+                value,
+            } => write!(f, "get {key} at r{revision} and put {key}={value}"),
             Self::Grant { lease, ttl_s } => write!(f, "grant lease {lease} for {ttl_s} s"),
             Self::KeepAlive { lease } => write!(f, "keep lease {lease} alive"),
             Self::Revoke { lease } => write!(f, "revoke lease {lease}"),

@@ -6,6 +6,7 @@
 //!
 //! [`kubernetes`] does the same for the Kubernetes API.
 
+mod anomaly;
 mod check;
 mod client;
 mod display;
@@ -16,11 +17,12 @@ mod renumber;
 mod violation;
 mod workload;
 
-pub use check::check;
-pub use client::{Client, Watching};
+pub use anomaly::{Anomaly, Finding};
+pub use check::{check, findings};
+pub use client::{Client, Multiplexed, Watching};
 pub use record::{
     Delivery, Event, History, Key, KeyValue, LeaseId, Operation, Outcome, Previous, Replica,
     Request, Response, Revision, Value, Watch,
 };
 pub use violation::{Guarantee, Violation};
-pub use workload::Workload;
+pub use workload::{Mix, Workload};

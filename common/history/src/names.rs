@@ -44,6 +44,16 @@ impl Names {
         }
     }
 
+    pub(crate) fn watch(&self, from: Revision) -> pb::WatchCreateRequest {
+        let pb::RangeRequest { key, range_end, .. } = self.list(false);
+        pb::WatchCreateRequest {
+            key,
+            range_end,
+            start_revision: from,
+            ..Default::default()
+        }
+    }
+
     pub(crate) fn put(&self, key: Key, value: Value, lease: Option<LeaseId>) -> pb::PutRequest {
         pb::PutRequest {
             key: self.name(key),
@@ -74,6 +84,25 @@ impl Names {
             compare: vec![unchanged],
             success: vec![self.put_step(key, value)],
             failure: vec![read],
+        }
+    }
+
+    pub(crate) fn put_after_read(
+        &self,
+        key: Key,
+        revision: Revision,
+        value: Value,
+    ) -> pb::TxnRequest {
+        let past = pb::RangeRequest {
+            revision,
+            ..self.get(key, false)
+        };
+        let read = pb::RequestOp {
+            request: Some(request_op::Request::RequestRange(past)),
+        };
+        pb::TxnRequest {
+            success: vec![read, self.put_step(key, value)],
+            ..Default::default()
         }
     }
 

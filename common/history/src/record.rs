@@ -75,6 +75,13 @@ pub enum Request {
         keys: [Key; 2],
         value: Value,
     },
+    /// Reads the key at `revision` and puts it, in one transaction. The store refuses both if that
+    /// revision is compacted or lies ahead. What the read finds is not recorded.
+    PutAfterRead {
+        key: Key,
+        revision: Revision,
+        value: Value,
+    },
     /// No lease id is granted twice.
     Grant {
         lease: LeaseId,
@@ -108,7 +115,7 @@ pub enum Response {
         revision: Revision,
         found: Vec<KeyValue>,
     },
-    /// The response of `Put`, `PutPair`, and a `Swap` that succeeded.
+    /// The response of `Put`, `PutPair`, `PutAfterRead`, and a `Swap` that succeeded.
     Written {
         revision: Revision,
     },
@@ -200,7 +207,9 @@ impl Request {
     pub(crate) fn puts(&self) -> Option<(&[Key], Value, Option<LeaseId>)> {
         match self {
             Self::Put { key, value, lease } => Some((std::slice::from_ref(key), *value, *lease)),
-            Self::Swap { key, value, .. } => Some((std::slice::from_ref(key), *value, None)),
+            Self::Swap { key, value, .. } | Self::PutAfterRead { key, value, .. } => {
+                Some((std::slice::from_ref(key), *value, None))
+            }
             Self::PutPair { keys, value } => Some((keys, *value, None)),
             Self::Get { .. }
             | Self::List

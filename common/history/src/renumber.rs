@@ -49,6 +49,7 @@ impl History {
                 mod_revision: revision,
                 ..
             }
+            | Request::PutAfterRead { revision, .. }
             | Request::Compact { revision } = &mut operation.request
             {
                 visit(revision, Role::Position);

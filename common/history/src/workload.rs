@@ -19,10 +19,27 @@ const LEASES_MAX: usize = 2;
 const COMPACTION_LAG_MAX: Revision = 100;
 /// How far a read of a past revision goes back.
 const PAST_LAG_MAX: Revision = 30;
+/// How far a transaction reads back, which is often beyond the last compaction.
+const TRANSACTION_LAG_MAX: Revision = 300;
+
+/// Which requests prevail. A mix that leaves out some requests finds what they would mask: frequent
+/// compactions, for example, end every watch that has fallen behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mix {
+    /// Reads, writes, leases and compactions.
+    General,
+    /// Mostly writes, and no compaction.
+    Writes,
+    /// As many deletions as puts, and compactions up to the newest revision.
+    Compactions,
+    /// Transactions, some of which read a revision that is compacted or lies ahead.
+    Transactions,
+}
 
 #[derive(Clone, Debug)]
 pub struct Workload {
     random: StdRng,
+    mix: Mix,
     keys: u16,
     /// The keys below this one are busy.
     busy_keys: u16,
@@ -46,6 +63,7 @@ impl Workload {
         let last_number = (client as u64 + 1) * NUMBERS_PER_CLIENT;
         Self {
             random: StdRng::seed_from_u64(seed ^ last_number.rotate_left(24)),
+            mix: Mix::General,
             keys,
             busy_keys: keys - keys / 3,
             last_number,
@@ -55,27 +73,67 @@ impl Workload {
         }
     }
 
+    /// Replaces [`Mix::General`].
+    #[must_use]
+    pub fn with_mix(self, mix: Mix) -> Self {
+        Self { mix, ..self }
+    }
+
     pub fn next_request(&mut self) -> Request {
-        match self.random.random_range(0..1000) {
-            0..220 => Request::Get {
-                key: Key(self.random.random_range(0..self.keys)),
-            },
+        let per_mille = self.random.random_range(0..1000);
+        match self.mix {
+            Mix::General => self.general(per_mille),
+            Mix::Writes => self.writes(per_mille),
+            Mix::Compactions => self.compactions(per_mille),
+            Mix::Transactions => self.transactions(per_mille),
+        }
+    }
+
+    fn general(&mut self, per_mille: i32) -> Request {
+        match per_mille {
+            0..220 => self.get(),
             220..270 => Request::List,
             270..320 => self.page(),
-            320..520 => Request::Put {
-                key: self.busy_key(),
-                value: self.value(),
-                lease: None,
-            },
+            320..520 => self.put(),
             520..720 => self.swap(),
             720..770 => self.put_pair(),
-            770..805 => Request::Delete {
-                key: self.busy_key(),
-            },
+            770..805 => self.delete(),
             805..820 => self.delete_range(),
             820..870 => self.attach(),
             870..996 => self.tend_leases(),
-            _ => self.compact(),
+            _ => self.compact(COMPACTION_LAG_MAX),
+        }
+    }
+
+    fn writes(&mut self, per_mille: i32) -> Request {
+        match per_mille {
+            0..100 => self.get(),
+            100..600 => self.put(),
+            600..800 => self.swap(),
+            _ => self.put_pair(),
+        }
+    }
+
+    fn compactions(&mut self, per_mille: i32) -> Request {
+        match per_mille {
+            0..100 => self.get(),
+            100..200 => self.page(),
+            200..550 => self.put(),
+            550..950 => self.delete(),
+            950..997 => self.delete_range(),
+            _ => self.compact(0),
+        }
+    }
+
+    fn transactions(&mut self, per_mille: i32) -> Request {
+        match per_mille {
+            0..200 => self.get(),
+            200..250 => Request::List,
+            250..650 => self.swap(),
+            650..850 => self.put_pair(),
+            850..900 => self.delete_range(),
+            900..996 => self.put_after_read(),
+            _ => self.compact(COMPACTION_LAG_MAX),
         }
     }
 
@@ -128,6 +186,37 @@ impl Workload {
             Some(kv) => self.seen.insert(key, kv.mod_revision),
             None => self.seen.remove(&key),
         };
+    }
+
+    fn get(&mut self) -> Request {
+        Request::Get {
+            key: Key(self.random.random_range(0..self.keys)),
+        }
+    }
+
+    fn put(&mut self) -> Request {
+        Request::Put {
+            key: self.busy_key(),
+            value: self.value(),
+            lease: None,
+        }
+    }
+
+    fn delete(&mut self) -> Request {
+        Request::Delete {
+            key: self.busy_key(),
+        }
+    }
+
+    fn put_after_read(&mut self) -> Request {
+        let lag = self
+            .random
+            .random_range(-PAST_LAG_MAX..=TRANSACTION_LAG_MAX);
+        Request::PutAfterRead {
+            key: self.busy_key(),
+            revision: (self.newest - lag).max(1),
+            value: self.value(),
+        }
     }
 
     fn page(&mut self) -> Request {
@@ -211,8 +300,8 @@ impl Workload {
         }
     }
 
-    fn compact(&mut self) -> Request {
-        let revision = self.newest - self.random.random_range(0..=COMPACTION_LAG_MAX);
+    fn compact(&mut self, lag_max: Revision) -> Request {
+        let revision = self.newest - self.random.random_range(0..=lag_max);
         if revision > 0 {
             Request::Compact { revision }
         } else {

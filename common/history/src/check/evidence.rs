@@ -105,11 +105,7 @@ impl<'a> Evidence<'a> {
 
         for watch in &history.watches {
             for (at, delivery) in &watch.deliveries {
-                let source = Source::Watch {
-                    client: watch.client,
-                    member: watch.member,
-                    at: *at,
-                };
+                let source = Source::watch(watch, *at);
                 match delivery {
                     Delivery::Events(events) => {
                         by_revision(events)
@@ -231,7 +227,10 @@ impl<'a> Evidence<'a> {
                 self.reach(*revision, source)
             }
             (
-                Request::Put { .. } | Request::Swap { .. } | Request::PutPair { .. },
+                Request::Put { .. }
+                | Request::Swap { .. }
+                | Request::PutPair { .. }
+                | Request::PutAfterRead { .. },
                 Response::Written { .. },
             )
             | (Request::Delete { .. }, Response::Deleted { .. })

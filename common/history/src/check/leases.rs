@@ -228,6 +228,7 @@ fn lease_of(request: &Request) -> Option<LeaseId> {
         | Request::DeleteRange { .. }
         | Request::Swap { .. }
         | Request::PutPair { .. }
+        | Request::PutAfterRead { .. }
         | Request::Compact { .. } => None,
     }
 }

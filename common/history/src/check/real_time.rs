@@ -37,11 +37,7 @@ impl RealTime {
                 let Delivery::Events(events) = delivery else {
                     continue;
                 };
-                let source = Source::Watch {
-                    client: watch.client,
-                    member: watch.member,
-                    at,
-                };
+                let source = Source::watch(watch, at);
                 sightings.extend(events.last().map(|event| Sighting {
                     at,
                     revision: event.revision(),

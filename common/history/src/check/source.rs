@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::{Guarantee, History, Outcome, Violation};
+use crate::{Guarantee, History, Outcome, Violation, Watch};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
@@ -19,6 +19,14 @@ pub(super) enum Source {
 }
 
 impl Source {
+    pub(super) fn watch(watch: &Watch, at: Duration) -> Self {
+        Self::Watch {
+            client: watch.client,
+            member: watch.member,
+            at,
+        }
+    }
+
     /// The guarantee that this source breaks by being wrong: `otherwise` if it is an operation.
     pub(super) fn guarantee(self, otherwise: Guarantee) -> Guarantee {
         match self {

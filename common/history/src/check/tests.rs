@@ -10,7 +10,9 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedMutRandom as _;
 
-use crate::{Delivery, Event, History, KeyValue, Outcome, Previous, Request, Response, check};
+use crate::{
+    Delivery, Event, History, KeyValue, Mix, Outcome, Previous, Request, Response, check, findings,
+};
 use model::Run;
 
 #[test]
@@ -73,6 +75,19 @@ fn features(history: &History) -> impl Iterator<Item = &'static str> {
             Delivery::Progress(_) => None,
         }
     }))
+}
+
+#[test]
+fn a_correct_store_has_no_finding_in_any_mix() {
+    for mix in [Mix::Writes, Mix::Compactions, Mix::Transactions] {
+        for seed in 0..30 {
+            let run = Run {
+                mix,
+                ..Run::drawn(seed)
+            };
+            assert_eq!(findings(&run.history()), [], "{mix:?}, seed {seed}");
+        }
+    }
 }
 
 #[test]

@@ -9,6 +9,8 @@ use crate::{
     Revision, Value, Watch, check,
 };
 
+mod anomalies;
+
 const LEASE: i64 = 9;
 
 /// Each step takes a millisecond, and begins a millisecond after the one before.

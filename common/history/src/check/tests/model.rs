@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::{
-    Delivery, Event, History, Key, KeyValue, LeaseId, Operation, Outcome, Previous, Replica,
+    Delivery, Event, History, Key, KeyValue, LeaseId, Mix, Operation, Outcome, Previous, Replica,
     Request, Response, Revision, Value, Watch, Workload,
 };
 
@@ -19,6 +19,7 @@ pub(super) struct Run {
     pub seed: u64,
     pub operations: usize,
     pub keys: u16,
+    pub mix: Mix,
     pub unknown_percent: u32,
     /// The first sees all revisions.
     pub watches: usize,
@@ -38,6 +39,7 @@ impl Run {
             seed,
             operations: random.random_range(50..800),
             keys: random.random_range(3..12),
+            mix: Mix::General,
             unknown_percent: [0, 5, 30, 70][random.random_range(0..4)],
             watches: [0, 0, 1, 4][random.random_range(0..4)],
             tick: Duration::from_millis([10, 50, 250][random.random_range(0..3)]),
@@ -47,7 +49,7 @@ impl Run {
     pub(super) fn history(&self) -> History {
         let mut random = StdRng::seed_from_u64(self.seed);
         let mut workloads: Vec<_> = (0..CLIENTS)
-            .map(|client| Workload::new(client, self.keys, self.seed))
+            .map(|client| Workload::new(client, self.keys, self.seed).with_mix(self.mix))
             .collect();
         let (mut store, mut history) = (
             Store::default(),
@@ -185,6 +187,12 @@ impl Store {
                 Response::NoSuchLease
             }
             Request::Put { key, value, lease } => self.put(&[key], value, lease, now),
+            Request::PutAfterRead { revision: past, .. }
+                if past > revision || self.compacted.is_some_and(|(_, done)| done > past) =>
+            {
+                return Outcome::Refused("out of range".into());
+            }
+            Request::PutAfterRead { key, value, .. } => self.put(&[key], value, None, now),
             Request::PutPair { keys, value } => self.put(&keys, value, None, now),
             Request::Swap {
                 key,
