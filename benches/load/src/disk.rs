@@ -1,4 +1,4 @@
-//! A disk that can stall: a filesystem in a file, which the kernel freezes.
+//! A disk that can stall or lose power: a filesystem in a file, which the kernel freezes or aborts.
 //!
 //! The mount is visible only in the mount namespace of its member, and disappears with it.
 
@@ -17,16 +17,32 @@ use crate::namespace::{self, Kind};
 /// More than a member writes during all trials; the file is sparse.
 const DISK_BYTES: u64 = 4 << 30;
 const MKFS: &str = "mkfs.ext4";
+/// The kernel releases the loop device with the mount. An error aborts the journal, whatever the
+/// machine's default is.
+const MOUNT_OPTIONS: &str = "loop,errors=remount-ro";
 
 /// # Errors
-/// When the program that makes the filesystems is missing.
+/// When loop devices or the program that makes the filesystems are missing.
 pub(crate) fn ensure_possible() -> Result<()> {
+    ensure!(
+        Path::new("/dev/loop-control").exists(),
+        "this machine has no loop devices (/dev/loop-control)"
+    );
     run(Command::new(MKFS).arg("-V"))
+}
+
+/// # Errors
+/// When [`Disk::lose_power`] cannot work here.
+pub(crate) fn ensure_power_loss_possible() -> Result<()> {
+    ensure_possible()?;
+    rustix::fs::access("/sys/fs", rustix::fs::Access::WRITE_OK)
+        .context("aborting a filesystem needs a writable /sys")
 }
 
 /// A mounted filesystem.
 pub(crate) struct Disk {
     namespace: OwnedFd,
+    image: PathBuf,
     mounted_on: PathBuf,
 }
 
@@ -41,15 +57,32 @@ impl Disk {
         let namespace = namespace::new(Kind::Mount).context("cannot create a mount namespace")?;
         let disk = Self {
             namespace,
+            image: image.to_owned(),
             mounted_on: mounted_on.to_owned(),
         };
-        // The kernel releases the loop device with the mount.
-        run(disk
-            .command("mount")
-            .args(["-t", "ext4", "-o", "loop"])
-            .arg(image)
-            .arg(mounted_on))?;
+        run(&mut disk.mount_command())?;
         Ok(disk)
+    }
+
+    fn mount_command(&self) -> Command {
+        let mut mount = self.command("mount");
+        mount
+            .args(["-t", "ext4", "-o", MOUNT_OPTIONS])
+            .arg(&self.image)
+            .arg(&self.mounted_on);
+        mount
+    }
+
+    /// Drops all that has not reached the disk, and mounts what is left. No process may use it.
+    pub(crate) async fn lose_power(&self) -> Result<()> {
+        let mut abort = self.command("sh");
+        abort.args(["-ec", ABORT]).arg(&self.mounted_on);
+        let mut mount = self.mount_command();
+
+        // The clients of the other members share the caller's thread.
+        let cycle = move || run(&mut abort).and_then(|()| run(&mut mount));
+        let cycled = tokio::task::spawn_blocking(cycle).await?;
+        cycled.context("cannot cut the power of a disk")
     }
 
     /// A command that sees the mounted disk.
@@ -97,6 +130,11 @@ impl Disk {
 /// kernel detaches the mount when its directory is removed outside the namespace.
 const FREEZE: &str = r#"trap "" PIPE; cd "$0" && fsfreeze --freeze . || exit; echo; read -r _; exec fsfreeze --unfreeze ."#;
 
+/// After an error, ext4 writes neither its journal nor dirty pages, so the unmount discards them.
+const ABORT: &str = r#"device=$(readlink "/sys/dev/block/$(mountpoint --fs-devno "$0")")
+echo "power loss, simulated by kontiki bench" > "/sys/fs/ext4/${device##*/}/trigger_fs_error"
+exec umount "$0""#;
+
 pub(crate) fn run(command: &mut Command) -> Result<()> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command
@@ -108,4 +146,32 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
         String::from_utf8_lossy(&output.stderr).trim()
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_power_loss_keeps_only_what_was_synced() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: needs root");
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let mounted_on = dir.path().join("disk");
+        let disk = Disk::mount(&dir.path().join("image"), &mounted_on).unwrap();
+        let shell = |script: &str| {
+            let mut shell = disk.command("sh");
+            let output = shell.args(["-ec", script]).arg(&mounted_on).output();
+            String::from_utf8(output.unwrap().stdout).unwrap()
+        };
+
+        for _ in 0..2 {
+            let written = shell("cd $0; echo synced > log; sync log; echo cached >> log; cat log");
+            assert_eq!(written, "synced\ncached\n");
+
+            disk.lose_power().await.unwrap();
+            assert_eq!(shell("cat $0/log"), "synced\n");
+        }
+    }
 }

@@ -19,6 +19,8 @@ use crate::namespace::{self, Kind};
 
 /// The bridge of subnet 0, to which [`Network::link`] connects.
 const BRIDGE: &str = "bridge";
+/// Few enough that connections carry some requests before they break.
+const RESETS_PER_SECOND: u32 = 10;
 
 /// # Errors
 /// When the program that sets up the network is missing.
@@ -146,21 +148,41 @@ impl Link {
     }
 
     /// Drops all packets of the connections to `port` in these directions, and ends any earlier
-    /// block.
+    /// fault of its packets.
     pub(crate) fn block(&self, port: u16, directions: &[Direction]) -> Result<()> {
-        let mut script = String::from(
-            "flush ruleset; add table ip fault; add chain ip fault arriving { type filter hook input priority 0; }; \
-             add chain ip fault leaving { type filter hook output priority 0; }",
-        );
+        let mut rules = Vec::new();
         for direction in directions {
             let (arriving, leaving) = match direction {
                 Direction::Inbound => ("dport", "sport"),
                 Direction::Outbound => ("sport", "dport"),
             };
-            script +=
-                &format!("; add rule ip fault arriving iifname eth0 tcp {arriving} {port} drop");
-            script +=
-                &format!("; add rule ip fault leaving oifname eth0 tcp {leaving} {port} drop");
+            rules.push(format!("arriving iifname eth0 tcp {arriving} {port} drop"));
+            rules.push(format!("leaving oifname eth0 tcp {leaving} {port} drop"));
+        }
+        self.filter(&rules)
+    }
+
+    /// Answers some of the arriving packets with a TCP reset, until [`Link::heal`].
+    pub(crate) fn reset_connections(&self) -> Result<()> {
+        self.filter(&[format!(
+            "arriving iifname eth0 tcp flags & (syn | rst) == 0 \
+             limit rate {RESETS_PER_SECOND}/second reject with tcp reset"
+        )])
+    }
+
+    /// Ends [`Link::block`] and [`Link::reset_connections`].
+    pub(crate) fn heal(&self) -> Result<()> {
+        self.filter(&[])
+    }
+
+    /// Replaces the member's firewall. Each rule begins with its chain.
+    fn filter(&self, rules: &[String]) -> Result<()> {
+        let mut script = String::from(
+            "flush ruleset; add table ip fault; add chain ip fault arriving { type filter hook input priority 0; }; \
+             add chain ip fault leaving { type filter hook output priority 0; }",
+        );
+        for rule in rules {
+            script += &format!("; add rule ip fault {rule}");
         }
         self.inside(|| Ok(run(Command::new("nft").arg(script))))?
             .context("cannot filter packets")

@@ -18,7 +18,7 @@ use serde::Serialize;
 use tonic::Status;
 
 use self::member::Member;
-pub(crate) use self::start::{Servers, Shape};
+pub(crate) use self::start::{Program, Servers, Shape};
 use crate::access::Access;
 use crate::connection::{self, Connection};
 use crate::fault::Fault;

@@ -6,18 +6,19 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
+use tonic::Status;
 
 use super::Server;
 use crate::access::Access;
 use crate::connection;
-use crate::disk::Disk;
+use crate::disk::{self, Disk};
 use crate::netns::Link;
 
 /// Poll interval while a member starts; also the accuracy of the load `restart`.
@@ -29,6 +30,30 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 impl Server {
     pub(crate) fn signal(&self, member: usize, signal: Signal) -> Result<()> {
         self.members[member].signal(signal)
+    }
+
+    pub(crate) fn pid(&self, member: usize) -> Result<Pid> {
+        self.members[member].pid()
+    }
+
+    /// Fails if a member has exited, with the end of its log.
+    pub(crate) fn ensure_running(&mut self) -> Result<()> {
+        for (index, member) in self.members.iter_mut().enumerate() {
+            if let Some(status) = member.child.try_wait()? {
+                bail!(
+                    "member {index} has crashed ({status}):\n{}",
+                    tail(&member.log)
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until a member that was killed has exited, and drops what it has not synced.
+    pub(crate) async fn lose_power(&mut self, member: usize) -> Result<()> {
+        let child = &mut self.members[member].child;
+        child.wait().await.context("cannot stop a member")?;
+        self.disk(member)?.lose_power().await
     }
 
     pub(crate) fn link(&self, member: usize) -> Result<&Link> {
@@ -74,16 +99,25 @@ impl Server {
         Ok(start)
     }
 
-    /// Removes a follower from the cluster, and starts an empty member in its place.
+    /// Removes a member from the cluster, and starts an empty member in its place.
     pub(crate) async fn replace(&mut self, member: usize) -> Result<()> {
         let (id, _) = self.own_and_leader(member).await?;
-        let cluster = ClusterClient::new(self.connect_to(self.leader().await?).await?);
+        let other = (member + 1) % self.members();
+        let cluster = ClusterClient::new(self.connect_to(other).await?);
+
+        // An attempt without an answer may have succeeded, and then the next one is refused.
         let remove = pb::MemberRemoveRequest { id };
-        connection::persist(async || cluster.clone().member_remove(remove).await).await?;
+        connection::persist(async || cluster.clone().member_remove(remove).await.map(drop))
+            .await
+            .or_else(|status| unless_done(status, "etcdserver: member not found"))
+            .context("cannot remove a member")?;
 
         let removed = &mut self.members[member];
-        removed.child.kill().await.context("cannot stop a member")?;
-        std::fs::remove_dir_all(&removed.data_dir)?;
+        // A removed member exits by itself.
+        if removed.child.try_wait()?.is_none() {
+            removed.child.kill().await.context("cannot stop a member")?;
+        }
+        removed.wipe()?;
         removed
             .arguments
             .push("--initial-cluster-state=existing".into());
@@ -92,7 +126,11 @@ impl Server {
             peer_ur_ls: vec![removed.peer_url.clone()],
             is_learner: false,
         };
-        connection::persist(async || cluster.clone().member_add(add.clone()).await).await?;
+        connection::persist(async || cluster.clone().member_add(add.clone()).await.map(drop))
+            .await
+            .or_else(|status| unless_done(status, "etcdserver: Peer URLs already exists"))
+            .context("cannot add a member")?;
+
         // The new member may ask any of the others for the list of members.
         for other in (0..self.members()).filter(|other| *other != member) {
             self.await_ready(other).await?;
@@ -104,6 +142,11 @@ impl Server {
         let ready = await_ready(&self.access, self.endpoint(member), self.start_timeout).await;
         ready.with_context(|| format!("{}:\n{}", self.name(), tail(&self.members[member].log)))
     }
+}
+
+fn unless_done(status: Status, already_done: &str) -> Result<()> {
+    ensure!(status.message() == already_done, "{}", status.message());
+    Ok(())
 }
 
 /// A member that the benchmark started. The order of the fields matters: link and disk must outlive
@@ -156,13 +199,23 @@ pub(super) fn spawn(
 }
 
 impl Member {
-    fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = self
-            .child
+    fn pid(&self) -> Result<Pid> {
+        self.child
             .id()
             .and_then(|pid| Pid::from_raw(pid.cast_signed()))
-            .context("the member has exited")?;
-        kill_process(pid, signal).context("cannot signal a member")
+            .context("the member has exited")
+    }
+
+    fn signal(&self, signal: Signal) -> Result<()> {
+        kill_process(self.pid()?, signal).context("cannot signal a member")
+    }
+
+    fn wipe(&self) -> Result<()> {
+        match &self.disk {
+            // Only the disk's own namespace sees the directory.
+            Some(disk) => disk::run(disk.command("rm").arg("-r").arg(&self.data_dir)),
+            None => Ok(std::fs::remove_dir_all(&self.data_dir)?),
+        }
     }
 
     pub(super) fn command(&self) -> String {

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -33,6 +33,41 @@ impl Shape {
         quota_bytes: QUOTA_BYTES,
         start_timeout: START_TIMEOUT,
     };
+}
+
+/// What the members of a cluster run.
+#[derive(Clone)]
+pub(crate) struct Program {
+    pub name: &'static str,
+    pub path: PathBuf,
+    /// The subcommand, and flags that all members get.
+    pub words: Vec<OsString>,
+}
+
+impl Program {
+    pub(crate) const KONTIKI: &str = "kontiki";
+
+    /// The store of the running program.
+    pub(crate) fn own() -> Result<Self> {
+        let own = std::env::current_exe().context("cannot locate this program's executable")?;
+        Ok(Self::kontiki(&own))
+    }
+
+    pub(crate) fn kontiki(path: &Path) -> Self {
+        Self {
+            name: Self::KONTIKI,
+            path: path.to_owned(),
+            words: vec!["store".into()],
+        }
+    }
+
+    pub(crate) fn etcd(path: &Path) -> Self {
+        Self {
+            name: "etcd",
+            path: path.to_owned(),
+            words: Vec::new(),
+        }
+    }
 }
 
 pub(crate) struct Servers {
@@ -66,38 +101,41 @@ impl Servers {
     ) -> Result<Self> {
         let mut servers = Self::none(isolation, dir)?;
         servers.distance = round_trip.map(Distance::new).transpose()?;
-        servers.add_kontiki().await?;
+        servers.add(&Program::own()?).await?;
         if let Some(etcd) = etcd {
-            servers.add("etcd", etcd, &[]).await?;
+            servers.add(&Program::etcd(etcd)).await?;
         }
         Ok(servers)
     }
 
-    /// Starts three members of the program `etcd` if given, and otherwise of Kontiki.
+    /// Starts one cluster, with the usual settings but for its size.
     pub(crate) async fn start_one(
         isolation: Isolation,
         dir: Option<&Path>,
-        etcd: Option<&Path>,
+        program: &Program,
+        members: usize,
     ) -> Result<Self> {
-        Self::none(isolation, dir)?.with_one(etcd).await
+        let mut servers = Self::none(isolation, dir)?;
+        servers.shape.members = members;
+        servers.add(program).await?;
+        Ok(servers)
     }
 
-    /// [`Servers::start_one`] with other settings.
+    /// Starts a cluster of the program `etcd` if given, and otherwise of Kontiki.
     pub(crate) async fn start_shaped(
         shape: Shape,
         dir: &Path,
         etcd: Option<&Path>,
     ) -> Result<Self> {
-        let none = Self::none(Isolation::Shared, Some(dir))?;
-        Self { shape, ..none }.with_one(etcd).await
-    }
+        let program = match etcd {
+            Some(etcd) => Program::etcd(etcd),
+            None => Program::own()?,
+        };
 
-    async fn with_one(mut self, etcd: Option<&Path>) -> Result<Self> {
-        match etcd {
-            Some(etcd) => self.add("etcd", etcd, &[]).await?,
-            None => self.add_kontiki().await?,
-        }
-        Ok(self)
+        let mut servers = Self::none(Isolation::Shared, Some(dir))?;
+        servers.shape = shape;
+        servers.add(&program).await?;
+        Ok(servers)
     }
 
     fn none(isolation: Isolation, dir: Option<&Path>) -> Result<Self> {
@@ -120,12 +158,8 @@ impl Servers {
         })
     }
 
-    async fn add_kontiki(&mut self) -> Result<()> {
-        let own = std::env::current_exe().context("cannot locate this program's executable")?;
-        self.add("kontiki", &own, &["store"]).await
-    }
-
-    async fn add(&mut self, name: &str, program: &Path, first: &[&str]) -> Result<()> {
+    async fn add(&mut self, program: &Program) -> Result<()> {
+        let name = program.name;
         let dir = self
             .dir
             .as_ref()
@@ -167,7 +201,7 @@ impl Servers {
                     .flat_map(|(flag, value)| [format!("--{flag}").into(), value.into()])
                     .collect()
             };
-            let mut arguments: Vec<OsString> = first.iter().map(OsString::from).collect();
+            let mut arguments: Vec<OsString> = program.words.clone();
             arguments.extend(words(&[
                 ("name", format!("m{i}")),
                 ("data-dir", data_dir.display().to_string()),
@@ -180,9 +214,15 @@ impl Servers {
             ]));
 
             let log = dir.join(format!("m{i}.log"));
-            let child = spawn(program, &arguments, &log, link.as_ref(), disk.as_ref())?;
+            let child = spawn(
+                &program.path,
+                &arguments,
+                &log,
+                link.as_ref(),
+                disk.as_ref(),
+            )?;
             members.push(Member {
-                program: program.to_owned(),
+                program: program.path.clone(),
                 arguments,
                 data_dir,
                 peer_url: url(advertised[i]),

@@ -1,74 +1,84 @@
-//! The clients, watchers and observers of a run, which all write into one history.
+//! The clients, [`watchers`] and observers of a round, which all write into one history.
 //!
 //! A client stays with its member through every fault, because a member that is cut off is the
-//! likeliest to lie. A watcher moves on to the next member whenever its watch ends.
+//! likeliest to lie.
+
+mod watchers;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use kontiki_history::{
-    Client, History, Operation, Outcome, Request, Response, Revision, Watch, Workload,
-};
+use kontiki_history::{Client, History, Mix, Operation, Outcome, Request, Response, Workload};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::episode::Traffic;
 use crate::access::Access;
 use crate::connection::{self, Connection};
 use crate::timeline::Leadership;
 
 const KEYS: u16 = 12;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between the requests of a client, so that the history of an hour fits into memory.
+/// Between the requests of a client.
 const THINK_TIME: Duration = Duration::from_millis(10);
+/// The same for [`Mix::Writes`], which keeps the members busy.
+const BUSY_THINK_TIME: Duration = Duration::from_millis(1);
 /// After a failure, and between two looks at a member.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A cluster that takes longer to serve has failed.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
-const WATCH_LIFETIME: Duration = Duration::from_secs(7);
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const POLLS_PER_REPLICA: u32 = 10;
+
+/// Whom the clients ask, and what.
+pub(super) struct Settings {
+    pub endpoints: Vec<String>,
+    pub access: Access,
+    pub clients: u16,
+    pub mix: Mix,
+    pub serializable: bool,
+    pub seed: u64,
+}
 
 pub(super) struct Clients {
     shared: Arc<Shared>,
     /// They end by themselves, so that the history has every request that was sent.
     senders: JoinSet<()>,
     observers: JoinSet<()>,
-    /// The client of [`Clients::probe`] and [`Clients::settle`].
+    /// The client of [`Traffic`] and of [`Clients::settle`].
     own: Sender,
 }
 
 struct Shared {
+    settings: Settings,
     start: Instant,
-    endpoints: Vec<String>,
-    serializable: bool,
     stopping: AtomicBool,
+    /// The highest revision in any response.
+    newest: AtomicI64,
+    /// The highest revision of a compaction that may have taken effect.
+    compacted: AtomicI64,
     history: Mutex<History>,
     leaders: Mutex<Vec<Leadership>>,
 }
 
 impl Clients {
-    pub(super) async fn start(
-        endpoints: &[String],
-        count: u16,
-        serializable: bool,
-        seed: u64,
-    ) -> Result<Self> {
-        let first = Client::new(connection::connect(&Access::default(), &endpoints[0]).await?);
-        let revision = first
+    pub(super) async fn start(settings: Settings) -> Result<Self> {
+        let first = connection::connect(&settings.access, &settings.endpoints[0]).await?;
+        let revision = Client::new(first)
             .revision()
             .await
             .context("cannot read the first revision")?;
 
         let shared = Arc::new(Shared {
+            settings,
             start: Instant::now(),
-            endpoints: endpoints.to_vec(),
-            serializable,
             stopping: AtomicBool::new(false),
+            newest: AtomicI64::new(revision),
+            compacted: AtomicI64::new(0),
             history: Mutex::new(History {
                 revision,
                 ..History::default()
@@ -76,23 +86,21 @@ impl Clients {
             leaders: Mutex::default(),
         });
 
-        let sender = |client| {
-            let workload = Workload::new(client, KEYS, seed);
-            Sender {
-                shared: shared.clone(),
-                client,
-                workload,
-                connection: None,
-            }
+        let Settings { mix, seed, .. } = shared.settings;
+        let sender = |client| Sender {
+            shared: shared.clone(),
+            client,
+            workload: Workload::new(client, KEYS, seed).with_mix(mix),
+            connection: None,
         };
-        let count = usize::from(count);
+        let count = usize::from(shared.settings.clients);
         let senders = (0..count)
-            .map(|client| sender(client).run(client % endpoints.len()))
+            .map(|client| sender(client).run(client % shared.members()))
             .collect();
 
         let mut observers = JoinSet::new();
-        for member in 0..endpoints.len() {
-            observers.spawn(watch(shared.clone(), member, revision + 1));
+        watchers::spawn(&shared, &mut observers);
+        for member in 0..shared.members() {
             observers.spawn(observe(shared.clone(), member));
         }
         Ok(Self {
@@ -103,45 +111,12 @@ impl Clients {
         })
     }
 
-    pub(super) fn now(&self) -> Duration {
-        self.shared.now()
-    }
-
-    /// Requires that the majority writes without the member `cut_off`, and then reads from that
-    /// member. So a partition never ends before a stale read was possible.
-    pub(super) async fn probe(&mut self, cut_off: usize) -> Result<()> {
-        let deadline = self.now() + SERVE_TIMEOUT;
-        let other = (cut_off + 1) % self.shared.endpoints.len();
-        loop {
-            let request = self.own.workload.next_request();
-            if matches!(
-                self.own.send(other, request).await,
-                Some(Response::Written { .. })
-            ) {
-                break;
-            }
-            ensure!(
-                self.now() < deadline,
-                "the majority does not write while member {cut_off} is cut off"
-            );
-        }
-
-        // Only a serializable read can be expected to get a response.
-        while self.own.send(cut_off, Request::List).await.is_none() && self.shared.serializable {
-            ensure!(
-                self.now() < deadline,
-                "member {cut_off} serves no serializable read while it is cut off"
-            );
-        }
-        Ok(())
-    }
-
-    /// Ends the requests, reads every member, and requires that every watcher catches up.
+    /// Ends the requests, reads every member, and requires that the watchers catch up.
     pub(super) async fn settle(&mut self) -> Result<()> {
         self.stop_sending().await;
         let deadline = self.now() + SERVE_TIMEOUT;
         let mut newest = 0;
-        for member in 0..self.shared.endpoints.len() {
+        for member in 0..self.shared.members() {
             loop {
                 if let Some(Response::Read { revision, .. }) =
                     self.own.send(member, Request::List).await
@@ -156,18 +131,12 @@ impl Clients {
             }
         }
 
-        for watcher in 0..self.shared.endpoints.len() {
-            while self
-                .shared
-                .resume_from(watcher)
-                .is_none_or(|next| next <= newest)
-            {
-                ensure!(
-                    self.now() < deadline,
-                    "watcher {watcher} does not reach revision {newest} after the faults"
-                );
-                sleep(POLL_INTERVAL).await;
-            }
+        while let Some(watcher) = watchers::behind(&self.shared, newest) {
+            ensure!(
+                self.now() < deadline,
+                "watcher {watcher} does not reach revision {newest} after the faults"
+            );
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -187,31 +156,77 @@ impl Clients {
     }
 }
 
+impl Traffic for Clients {
+    fn now(&self) -> Duration {
+        self.shared.now()
+    }
+
+    async fn probe(&mut self, cut_off: usize) -> Result<()> {
+        let deadline = self.now() + SERVE_TIMEOUT;
+        let other = (cut_off + 1) % self.shared.members();
+        loop {
+            let request = self.own.workload.next_request();
+            if matches!(
+                self.own.send(other, request).await,
+                Some(Response::Written { .. })
+            ) {
+                break;
+            }
+            ensure!(
+                self.now() < deadline,
+                "the majority does not write while member {cut_off} is cut off"
+            );
+        }
+
+        // Only a serializable read can be expected to get a response.
+        while self.own.send(cut_off, Request::List).await.is_none()
+            && self.shared.settings.serializable
+        {
+            ensure!(
+                self.now() < deadline,
+                "member {cut_off} serves no serializable read while it is cut off"
+            );
+        }
+        Ok(())
+    }
+
+    async fn compact(&mut self, member: usize) {
+        let revision = self.shared.newest.load(Ordering::Relaxed);
+        self.own.send(member, Request::Compact { revision }).await;
+    }
+}
+
 impl Shared {
     fn now(&self) -> Duration {
         self.start.elapsed()
     }
 
+    fn members(&self) -> usize {
+        self.settings.endpoints.len()
+    }
+
     /// Waits a little if it fails, so that callers can simply try again.
     async fn connect(&self, member: usize) -> Option<Connection> {
-        let connected = in_time(connection::connect(
-            &Access::default(),
-            &self.endpoints[member],
-        ))
-        .await;
+        let Settings {
+            access, endpoints, ..
+        } = &self.settings;
+        let connected = in_time(connection::connect(access, &endpoints[member])).await;
         if connected.is_none() {
             sleep(POLL_INTERVAL).await;
         }
         connected
     }
 
-    fn resume_from(&self, watcher: usize) -> Option<Revision> {
-        self.history
-            .lock()
-            .watches
-            .iter()
-            .rfind(|watch| watch.client == watcher)
-            .map(Watch::resume_from)
+    fn record(&self, operation: Operation) {
+        if let Some(revision) = operation.outcome.revision() {
+            self.newest.fetch_max(revision, Ordering::Relaxed);
+        }
+        if let Request::Compact { revision } = operation.request
+            && !matches!(operation.outcome, Outcome::Refused(_))
+        {
+            self.compacted.fetch_max(revision, Ordering::Relaxed);
+        }
+        self.history.lock().operations.push(operation);
     }
 }
 
@@ -229,10 +244,14 @@ struct Sender {
 
 impl Sender {
     async fn run(mut self, member: usize) {
+        let think_time = match self.shared.settings.mix {
+            Mix::Writes => BUSY_THINK_TIME,
+            Mix::General | Mix::Compactions | Mix::Transactions => THINK_TIME,
+        };
         while !self.shared.stopping.load(Ordering::Relaxed) {
             let request = self.workload.next_request();
             self.send(member, request).await;
-            sleep(THINK_TIME).await;
+            sleep(think_time).await;
         }
     }
 
@@ -244,7 +263,7 @@ impl Sender {
         };
 
         let sent = Client::new(connection.clone())
-            .serializable(self.shared.serializable)
+            .serializable(self.shared.settings.serializable)
             .send(&request);
         let invoked = self.shared.now();
         let outcome = timeout(REQUEST_TIMEOUT, sent)
@@ -253,15 +272,14 @@ impl Sender {
         let completed = self.shared.now();
 
         self.workload.observe(&request, &outcome);
-        let operation = Operation {
+        self.shared.record(Operation {
             client: self.client,
             member,
             invoked,
             completed,
             request,
             outcome: outcome.clone(),
-        };
-        self.shared.history.lock().operations.push(operation);
+        });
 
         let Outcome::Done(response) = outcome else {
             sleep(POLL_INTERVAL).await;
@@ -270,44 +288,6 @@ impl Sender {
         // Kept only after a success, so a failure leads to a new connection.
         self.connection = Some((member, connection));
         Some(response)
-    }
-}
-
-async fn watch(shared: Arc<Shared>, watcher: usize, first: Revision) {
-    for member in (0..shared.endpoints.len()).cycle().skip(watcher) {
-        let from = shared.resume_from(watcher).unwrap_or(first);
-        let Some(connection) = shared.connect(member).await else {
-            continue;
-        };
-
-        let watching = Client::new(connection)
-            .previous_values(watcher % 2 == 1)
-            .watch(from);
-        if let Some(mut watching) = in_time(watching).await {
-            let index = {
-                let watches = &mut shared.history.lock().watches;
-                watches.push(Watch {
-                    client: watcher,
-                    member,
-                    from,
-                    deliveries: Vec::new(),
-                });
-                watches.len() - 1
-            };
-
-            let end = shared.now() + WATCH_LIFETIME;
-            let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
-            while shared.now() < end {
-                tokio::select! {
-                    delivery = watching.next() => {
-                        let Some(delivery) = delivery else { break };
-                        shared.history.lock().watches[index].deliveries.push((shared.now(), delivery));
-                    }
-                    _ = progress.tick() => watching.request_progress(),
-                }
-            }
-        }
-        sleep(POLL_INTERVAL).await;
     }
 }
 

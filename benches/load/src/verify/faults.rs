@@ -1,21 +1,18 @@
-//! Injects the faults of an episode, heals them, and requires that every member serves again.
+//! The faults, and what each needs of this machine and of the cluster.
+
+pub(super) mod wall_clock;
 
 use std::fmt;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
-use rustix::process::{Signal, geteuid};
-use tokio::task::JoinSet;
+use rustix::process::geteuid;
 
-use super::clients::Clients;
-use super::schedule::Episode;
 use crate::disk;
-use crate::isolation::{Isolation, PEER_PORT};
-use crate::netns::{self, Direction, Network};
-use crate::servers::Server;
+use crate::isolation::Isolation;
+use crate::netns::{self, Network};
 
-#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
     /// SIGKILL and a restart, at times of all members at once.
     Kill,
@@ -23,130 +20,139 @@ pub(super) enum Fault {
     Pause,
     /// A member loses its peers, but keeps its clients. Needs root.
     Partition,
+    /// A member defragments its database, and at times crashes meanwhile.
+    Defragment,
     /// Connections from the peers to a member lose their packets; its own work. Needs root.
     Inbound,
+    /// Like kill, but the disk also drops what was not synced. Needs root.
+    PowerLoss,
+    /// A member's wall clock jumps by seconds or days, and back.
+    Clock,
+    /// A member is cut off until it needs a snapshot to catch up. Needs root.
+    Lag,
     /// Connections from a member to its peers lose their packets; theirs work. Needs root.
     Outbound,
+    /// The store is compacted up to its newest revision, and at times crashes meanwhile.
+    Compact,
+    /// A member's connections, to peers and to clients, are reset. Needs root.
+    Reset,
     /// A member's disk blocks all writes. Needs root.
     Stall,
+    /// A member is removed, and an empty one joins in its place.
+    Membership,
 }
 
-pub(super) struct Injected {
-    pub fault: Fault,
-    pub member: usize,
-    pub from: Duration,
-    pub until: Duration,
+/// What a member must have to itself, so that a fault can hit it alone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Own {
+    Process,
+    Network,
+    Disk,
 }
 
 impl Fault {
-    pub(super) fn ensure_possible(self) -> Result<()> {
-        if matches!(self, Self::Kill | Self::Pause) {
-            return Ok(());
+    fn needs(self) -> Own {
+        match self {
+            Self::Kill
+            | Self::Pause
+            | Self::Clock
+            | Self::Compact
+            | Self::Defragment
+            | Self::Membership => Own::Process,
+            Self::Partition | Self::Inbound | Self::Outbound | Self::Lag | Self::Reset => {
+                Own::Network
+            }
+            Self::Stall | Self::PowerLoss => Own::Disk,
         }
-        ensure!(
-            geteuid().is_root(),
-            "{self} needs root for namespaces and mounts"
-        );
-        let tools = if self == Self::Stall {
-            disk::ensure_possible()
-        } else {
-            netns::ensure_blocking_possible()
-        };
-        tools.with_context(|| self.to_string())
     }
 
-    /// The connections between a member and its peers that it blocks.
-    fn blocks(self) -> &'static [Direction] {
+    /// The size of the smallest cluster in which it makes sense.
+    pub(super) fn members_min(self) -> usize {
         match self {
-            Self::Partition => &[Direction::Inbound, Direction::Outbound],
-            Self::Inbound => &[Direction::Inbound],
-            Self::Outbound => &[Direction::Outbound],
-            Self::Kill | Self::Pause | Self::Stall => &[],
+            // The others must be a quorum.
+            Self::Partition | Self::Inbound | Self::Outbound | Self::Lag | Self::Membership => 3,
+            Self::Kill
+            | Self::Pause
+            | Self::Clock
+            | Self::Compact
+            | Self::Defragment
+            | Self::Reset
+            | Self::Stall
+            | Self::PowerLoss => 1,
         }
+    }
+
+    pub(super) fn is_crash(self) -> bool {
+        matches!(self, Self::Kill | Self::PowerLoss)
+    }
+
+    pub(super) fn is_maintenance(self) -> bool {
+        matches!(self, Self::Compact | Self::Defragment)
+    }
+
+    /// Whether it takes a sequence of steps, during which the other members must work.
+    pub(super) fn is_procedure(self) -> bool {
+        self.is_maintenance() || matches!(self, Self::Lag | Self::Membership)
+    }
+
+    fn ensure_possible(self) -> Result<()> {
+        ensure!(
+            self.needs() == Own::Process || geteuid().is_root(),
+            "{self} needs root for namespaces and mounts"
+        );
+
+        let possible = match (self, self.needs()) {
+            (Self::Clock, _) => wall_clock::ensure_possible(),
+            (Self::PowerLoss, _) => disk::ensure_power_loss_possible(),
+            (_, Own::Disk) => disk::ensure_possible(),
+            (_, Own::Network) => netns::ensure_blocking_possible(),
+            (_, Own::Process) => Ok(()),
+        };
+        possible.with_context(|| self.to_string())
     }
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(
-            self.to_possible_value()
-                .expect("no fault is hidden")
-                .get_name(),
-        )
+        let value = self.to_possible_value().expect("no fault is hidden");
+        f.write_str(value.get_name())
     }
+}
+
+/// The faults that were chosen, or else all. It refuses an impossible fault that was chosen, and
+/// warns of one that is only part of the default.
+pub(super) fn possible(chosen: &[Fault], members: Option<usize>) -> Result<Vec<Fault>> {
+    let ensure_possible = |fault: Fault| {
+        let needed = fault.members_min();
+        ensure!(
+            members.is_none_or(|members| members >= needed),
+            "{fault} needs {needed} members"
+        );
+        fault.ensure_possible()
+    };
+
+    if !chosen.is_empty() {
+        chosen.iter().copied().try_for_each(ensure_possible)?;
+        return Ok(chosen.to_vec());
+    }
+
+    let mut faults = Vec::new();
+    for fault in Fault::value_variants() {
+        match ensure_possible(*fault) {
+            Ok(()) => faults.push(*fault),
+            Err(error) => eprintln!("warning: leaving out a fault: {error:#}"),
+        }
+    }
+    Ok(faults)
 }
 
 /// The isolation that lets each of these faults hit a single member.
 pub(super) fn isolation(faults: &[Fault]) -> Result<Isolation> {
-    let networks = faults.iter().any(|fault| !fault.blocks().is_empty());
-    Ok(match (networks, faults.contains(&Fault::Stall)) {
+    let needs = |own| faults.iter().any(|fault| fault.needs() == own);
+    Ok(match (needs(Own::Network), needs(Own::Disk)) {
         (false, false) => Isolation::Shared,
         (false, true) => Isolation::Disks,
         (true, false) => Isolation::Networks(Network::enter()?),
         (true, true) => Isolation::NetworksAndDisks(Network::enter()?),
     })
-}
-
-pub(super) async fn play(
-    episode: &Episode,
-    server: &mut Server,
-    clients: &mut Clients,
-    injected: &mut Vec<Injected>,
-) -> Result<()> {
-    tokio::time::sleep(episode.calm).await;
-    let leader = server.leader().await?;
-    let members = server.members();
-    let faults: Vec<_> = episode
-        .strikes
-        .iter()
-        .map(|strike| (strike.fault, (leader + strike.from_leader) % members))
-        .collect();
-
-    let from = clients.now();
-    let mut stalls = JoinSet::new();
-    for &(fault, member) in &faults {
-        match fault {
-            Fault::Kill => server.signal(member, Signal::KILL)?,
-            Fault::Pause => server.signal(member, Signal::STOP)?,
-            Fault::Stall => drop(stalls.spawn(server.disk(member)?.stall(episode.length))),
-            Fault::Partition | Fault::Inbound | Fault::Outbound => {
-                server.link(member)?.block(PEER_PORT, fault.blocks())?;
-            }
-        }
-    }
-
-    let probe = async {
-        let [(Fault::Partition, member)] = faults[..] else {
-            return Ok(());
-        };
-        clients.probe(member).await
-    };
-    let (probed, ()) = tokio::join!(probe, tokio::time::sleep(episode.length));
-
-    for &(fault, member) in &faults {
-        match fault {
-            Fault::Kill => drop(server.respawn(member).await?),
-            Fault::Pause => server.signal(member, Signal::CONT)?,
-            Fault::Stall => stalls.join_next().await.expect("each stall has a task")??,
-            Fault::Partition | Fault::Inbound | Fault::Outbound => {
-                server.link(member)?.block(PEER_PORT, &[])?
-            }
-        }
-        injected.push(Injected {
-            fault,
-            member,
-            from,
-            until: clients.now(),
-        });
-    }
-    // Only now, so that the faults are healed and recorded even if the probe has failed.
-    probed?;
-
-    for member in 0..members {
-        server
-            .await_ready(member)
-            .await
-            .with_context(|| format!("member {member} does not serve after the faults"))?;
-    }
-    Ok(())
 }
