@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::faults::{Fault, wall_clock};
-use super::schedule::{Crash, Episode};
+use super::schedule::Episode;
 use crate::isolation::PEER_PORT;
 use crate::netns::Direction::{Inbound, Outbound};
 use crate::servers::{Program, Server};
@@ -86,9 +86,10 @@ pub(super) async fn play(
         traffic,
         injected,
     };
-    let played = match faults[..] {
-        [(Fault::Membership, member)] => stage.server.replace(member).await,
-        [(fault, member)] if fault.is_maintenance() => stage.maintain(fault, member).await,
+    let played = match (&faults[..], episode.crash) {
+        (&[(Fault::Membership, member)], _) => stage.server.replace(member).await,
+        (&[(Fault::Stall, member)], Some(crash)) => stage.crash_in_stall(member, crash.fault).await,
+        (&[(fault, member)], _) if fault.is_maintenance() => stage.maintain(fault, member).await,
         _ => stage.strike(&faults).await,
     };
     // The faults are recorded even if the cluster has failed under them.
@@ -199,6 +200,18 @@ impl<T: Traffic> Stage<'_, T> {
         Ok(())
     }
 
+    /// What the member has answered without its disk is lost.
+    async fn crash_in_stall(&mut self, member: usize, crash: Fault) -> Result<()> {
+        let length = self.episode.length;
+        let stall = self.server.disk(member)?.stall(length);
+        let crashes = [(crash, member)];
+
+        let from = self.traffic.now() + length / 2;
+        let (thawed, killed) = tokio::join!(stall, kill_after(length / 2, self.server, &crashes));
+        thawed.and(killed)?;
+        self.restart(&crashes, from).await
+    }
+
     /// Repeats the maintenance for the length of the episode, and then lets the crash interrupt it.
     async fn maintain(&mut self, fault: Fault, member: usize) -> Result<()> {
         let end = Instant::now() + self.episode.length;
@@ -206,35 +219,38 @@ impl<T: Traffic> Stage<'_, T> {
             maintain_once(fault, member, self.server, self.traffic).await?;
             sleep(MAINTENANCE_PAUSE).await;
         }
-
-        let Some(Crash {
-            fault: crash,
-            delay,
-        }) = self.episode.crash
-        else {
+        let Some(crash) = self.episode.crash else {
             return Ok(());
         };
+
         // Every member carries out a compaction.
-        let victims =
-            (0..self.server.members()).filter(|other| *other == member || fault == Fault::Compact);
-        let crashes: Vec<(Fault, usize)> = victims.map(|victim| (crash, victim)).collect();
+        let is_victim = |other: &usize| *other == member || fault == Fault::Compact;
+        let victims = (0..self.server.members()).filter(is_victim);
+        let crashes: Vec<(Fault, usize)> = victims.map(|victim| (crash.fault, victim)).collect();
 
-        let from = self.traffic.now() + delay;
-        let server = &*self.server;
-        let kill = async {
-            sleep(delay).await;
-            let mut victims = crashes.iter();
-            victims.try_for_each(|(_, victim)| server.signal(*victim, Signal::KILL))
-        };
         // The maintenance fails if the crash comes first.
-        let (_, killed) = tokio::join!(maintain_once(fault, member, server, self.traffic), kill);
+        let from = self.traffic.now() + crash.delay;
+        let (_, killed) = tokio::join!(
+            maintain_once(fault, member, self.server, self.traffic),
+            kill_after(crash.delay, self.server, &crashes),
+        );
         killed?;
+        self.restart(&crashes, from).await
+    }
 
-        self.cut_power(&crashes).await?;
-        self.heal(&crashes, &mut JoinSet::new()).await?;
-        self.record(&crashes, from);
+    /// Completes the crashes of members that were killed at `from`.
+    async fn restart(&mut self, crashes: &[(Fault, usize)], from: Duration) -> Result<()> {
+        self.cut_power(crashes).await?;
+        self.heal(crashes, &mut JoinSet::new()).await?;
+        self.record(crashes, from);
         Ok(())
     }
+}
+
+async fn kill_after(delay: Duration, server: &Server, crashes: &[(Fault, usize)]) -> Result<()> {
+    sleep(delay).await;
+    let mut victims = crashes.iter();
+    victims.try_for_each(|(_, member)| server.signal(*member, Signal::KILL))
 }
 
 async fn maintain_once(

@@ -36,7 +36,7 @@ pub(super) enum Fault {
     Compact,
     /// A member's connections, to peers and to clients, are reset. Needs root.
     Reset,
-    /// A member's disk blocks all writes. Needs root.
+    /// A member's disk blocks all writes, and at times the member crashes meanwhile. Needs root.
     Stall,
     /// A member is removed, and an empty one joins in its place.
     Membership,

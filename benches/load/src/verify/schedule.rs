@@ -44,7 +44,7 @@ pub(super) struct Episode {
     pub length: Duration,
     /// No two strikes hit the same member. A [procedure](Fault::is_procedure) comes alone.
     pub strikes: Vec<Strike>,
-    /// What interrupts the last step of a maintenance.
+    /// What interrupts a stall that comes alone, or the last step of a maintenance.
     pub crash: Option<Crash>,
     pub clock_offset_s: i32,
 }
@@ -139,6 +139,7 @@ impl Episode {
             vec![first]
         };
 
+        let is_interruptible = fault.is_maintenance() || (fault == Fault::Stall && !is_combined);
         let crashes = others.iter().filter(|other| other.is_crash());
         let crash = crashes.choose(random).map(|fault| Crash {
             fault: *fault,
@@ -148,7 +149,7 @@ impl Episode {
             calm: Duration::from_millis(random.random_range(CALM_MS)),
             length: Duration::from_millis(random.random_range(LENGTH_MS)),
             strikes,
-            crash: crash.filter(|_| fault.is_maintenance() && random.random_ratio(3, 4)),
+            crash: crash.filter(|_| is_interruptible && random.random_ratio(2, 3)),
             clock_offset_s: *CLOCK_OFFSETS_S.choose(random).expect("there are offsets"),
         }
     }
