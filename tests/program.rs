@@ -4,6 +4,7 @@ mod alert_rules;
 mod bench;
 mod bench_faults;
 mod bench_report;
+mod bench_verify;
 mod hostile_clients;
 mod memory;
 mod python_clients;

@@ -434,7 +434,7 @@ fn verification_passes_unless_reads_are_serializable() {
 }
 
 /// Checks for processes, loop devices and files.
-fn assert_nothing_left(dir: &Path) {
+pub(super) fn assert_nothing_left(dir: &Path) {
     wait_for(
         "the members and their devices to be gone",
         Duration::from_secs(5),

@@ -30,9 +30,13 @@ pub fn variable() -> Result<Option<(&'static str, PathBuf)>, Failure> {
         .transpose()
 }
 
-/// Builds it once per machine, with Go's usual optimisations.
 pub fn ensure() -> Result<PathBuf, Failure> {
-    let home = cache().join(format!("suites/etcd-{CURRENT_ETCD}"));
+    release(CURRENT_ETCD)
+}
+
+/// Builds a release of 3.5 or later once per machine, with Go's usual optimisations.
+pub fn release(version: &str) -> Result<PathBuf, Failure> {
+    let home = cache().join(format!("suites/etcd-{version}"));
     let program = home.join("etcd");
     if program.is_file() {
         return Ok(program);
@@ -43,7 +47,7 @@ pub fn ensure() -> Result<PathBuf, Failure> {
         ));
     }
 
-    step(&format!("building etcd {CURRENT_ETCD} (once per machine)"));
+    step(&format!("building etcd {version} (once per machine)"));
     create_dir(&home)?;
     write(&home.join("go.mod"), "module etcd\n")?;
     write(&home.join("main.go"), MAIN)?;
@@ -54,7 +58,7 @@ pub fn ensure() -> Result<PathBuf, Failure> {
             .env("CGO_ENABLED", "0")
             .args(words))
     };
-    go(&["get", &format!("{MODULE}/etcdmain@v{CURRENT_ETCD}")])?;
+    go(&["get", &format!("{MODULE}/etcdmain@v{version}")])?;
     go(&["build", "-trimpath", "-buildvcs=false", "-o", "etcd", "."])?;
     Ok(program)
 }

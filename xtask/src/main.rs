@@ -56,6 +56,7 @@ mod test;
 mod tiers;
 mod upgrade;
 mod verdict;
+mod verify;
 mod vm;
 mod web_view;
 
@@ -104,6 +105,10 @@ cargo xtask <command>
   simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
            and --planted shows that it finds planted bugs; with --controllers first, controllers and scheduler instead;
            with --api first, and --minutes or --seed, it checks what clients of API servers see under faults
+  verify   run `kontiki bench verify` with all faults for an hour, on the store and then on the API; takes a program
+           other than this tree's
+  calibrate [--program FILE] [BUG…]  show that `kontiki bench verify` finds known bugs in old releases of etcd, and no
+           longer in those with their fixes (needs Go)
   model-check      run spin on the model of Raft in which followers commit, and show that it finds planted bugs
   drill    put three machines through 40 seeds of accidents and operations, mended only with the printed remedies;
            takes --seed N, --seeds FIRST..END, --steps A,B, and --program with another program or commit;
@@ -171,6 +176,8 @@ fn main() -> ExitCode {
         "conformance" => conformance::test(&rest),
         "model-check" => model::command(&rest),
         "simulate" => simulate::command(&rest),
+        "verify" => verify::command(&rest),
+        "calibrate" => verify::calibration::command(&rest),
         "drill" => drill::command(&rest),
         "flood" => generators::floods(&rest),
         "soak" => soak::command(&rest),

@@ -66,6 +66,8 @@ const SUITES: &[Suite] = &[
         PROGRAM,
     ),
     suite("simulate-api", "simulate --api --minutes 30", PROGRAM),
+    suite("verify", "verify", PROGRAM),
+    suite("calibrate", "calibrate", PROGRAM),
     suite("identity-test", "identity-test", PROGRAM),
     suite("flood", "flood", PROGRAM),
 ];

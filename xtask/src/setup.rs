@@ -174,6 +174,11 @@ pub const SOAK: Needs = Needs {
     packages: &[COMPILERS, BOOTSTRAP, &[BUSYBOX, IP, NFT, VENV]],
     pinned: &[DEBIAN_13],
 };
+/// Needed for `verify` and `calibrate`.
+pub const VERIFY: Needs = Needs {
+    packages: &[COMPILERS, &[IP, NFT]],
+    pinned: &[],
+};
 /// Needed for all tests but those in the virtual machine.
 pub const ALL: Needs = Needs {
     packages: &[COMPILERS, BOOTSTRAP, TEST_TOOLS, PROTOC, &[VENV]],

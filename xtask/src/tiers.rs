@@ -94,6 +94,7 @@ const SLOW: &[&str] = &[
     "control/kinds/kontiki_kinds catalog::tests::malformed::",
     "control/controllers/kontiki_controllers extremes::",
     "e2e program::bench::",
+    "e2e program::bench_verify::",
     "e2e program::hostile_clients::",
     "e2e program::memory::",
     "e2e store::heavy_requests::",

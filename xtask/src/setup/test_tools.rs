@@ -53,6 +53,8 @@ const USERS: &[(&str, &[&str])] = &[
         &[
             "e2e operations::drill::",
             "e2e program::bench::",
+            "e2e program::bench_verify::",
+            "benches/load/kontiki_bench disk::",
             "node-agent/pods quota::",
         ],
     ),

@@ -28,6 +28,8 @@ const KONTIKI_CATCH_UP_ENTRIES: u64 = 100;
 const FILLER_KEY: &str = "verify-filler";
 const FILLERS_AT_ONCE: usize = 32;
 const FILLER_TIMEOUT: Duration = Duration::from_secs(1);
+/// No API tells when a log was truncated. Kontiki flushes in one second, and truncates in the next.
+const TRUNCATION_TIME: Duration = Duration::from_secs(3);
 const LAG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The clients that record the history, as far as faults need them.
@@ -311,5 +313,7 @@ async fn outrun(server: &Server, cut_off: usize) -> Result<()> {
         );
         futures::future::join_all((0..FILLERS_AT_ONCE).map(&fill)).await;
     }
+
+    sleep(TRUNCATION_TIME).await;
     Ok(())
 }

@@ -132,7 +132,8 @@ impl Episode {
     /// Draws an episode of `fault`, which one of `others` may join.
     fn draw(fault: Fault, others: &[Fault], members: usize, random: &mut StdRng) -> Self {
         let first = Strike::draw(fault, members, random);
-        let is_combined = !others.is_empty() && !fault.is_procedure() && random.random_ratio(1, 3);
+        let can_combine = members > 1 && !others.is_empty() && !fault.is_procedure();
+        let is_combined = can_combine && random.random_ratio(1, 3);
         let strikes = if is_combined {
             first.combined(others, members, random)
         } else {
@@ -169,7 +170,7 @@ impl Strike {
     /// Widens the strike. A crash hits all members. Any other fault is joined by a second fault, of
     /// the next member.
     fn combined(self, kinds: &[Fault], members: usize, random: &mut StdRng) -> Vec<Self> {
-        if self.fault.is_crash() || members == 1 {
+        if self.fault.is_crash() {
             return (0..members)
                 .map(|from_leader| Self {
                     from_leader,
