@@ -56,7 +56,7 @@ pub fn release(target: Target) -> Result<Packages, Failure> {
         Target::Host => guided::release()?,
         // An emulator is too slow for the training.
         Target::Aarch64 => {
-            step("building the release (twenty minutes on two cores the first time)");
+            step("building the release (up to an hour on two cores the first time)");
             let mut command = aarch64::cargo_build()?;
             command.args(["--release", "--package", "kontiki", "--bin", "kontiki"]);
             programs::kontiki(programs::built(&mut command)?)?

@@ -6,7 +6,7 @@
 use std::process::Command;
 
 use crate::process::{Failure, run, target_dir, workspace};
-use crate::{dist, etcd, pinned, setup};
+use crate::{etcd, pinned, programs, setup};
 
 pub fn command(rest: &[String]) -> Result<(), Failure> {
     setup::ensure(setup::PYTHON)?;
@@ -27,7 +27,7 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
 
     if !rest.iter().any(|word| word.starts_with("--program")) {
         setup::ensure(setup::BUILD)?;
-        script.arg("--program").arg(dist::guided::release()?);
+        script.arg("--program").arg(programs::named_or_release(&[], "figures")?);
     }
 
     run(script.args(rest))

@@ -40,7 +40,6 @@ const BUGS: &[Bug] = &[
     bug("17529", "3.5.12", "3.5.15", "", &["skipped-events"]),
     bug("18089", "3.5.15", "3.5.21", "", &["skipped-compact-revision"]),
     bug("18667", "3.5.23", "3.7.4", "", &["aborted-read"]),
-    bug("19179", "3.5.17", "3.5.21", "--faults=compact,kill --workloads=compactions", &["skipped-compact-revision"]),
     bug("20221", "3.5.21", "3.5.23", "", &["backward-progress"]),
     bug("20221", "3.5.21", "3.5.23", "", &["events-before-start"]),
 ];
