@@ -14,6 +14,10 @@
 #[macro_use]
 extern crate kontiki_output;
 
+// A macro is visible only to the modules below it.
+#[macro_use]
+mod output;
+
 mod clean_up;
 mod clock;
 mod compare;

@@ -220,7 +220,7 @@ impl<'a> Report<'a> {
         };
         let json = serde_json::to_string_pretty(&document)? + "\n";
 
-        // Not `print`, which would panic on a closed pipe before the files are written.
+        // Not `print`, which would hide that the results are lost, as on a full disk.
         let text = if self.is_text() {
             &summary.text()
         } else {

@@ -68,7 +68,7 @@ fn styled(text: &str, style_of_line: impl Fn(&str) -> Style) -> String {
 
 /// Replaces the current line of standard error, which has to be a terminal.
 pub fn show_progress(text: impl Display) {
-    std::eprint!("\r\x1b[K{}", guarded(text));
+    let _ = write!(std::io::stderr(), "\r\x1b[K{}", guarded(text));
 }
 
 /// The macros print through this function.
@@ -77,10 +77,11 @@ pub fn to_stdout(text: impl Display, end: &str) {
     std::print!("{}{end}", guarded(text));
 }
 
-/// The macros print through this function.
+/// The macros print through this function. It ignores a failure, because standard error is the only
+/// place to report one.
 #[doc(hidden)]
 pub fn to_stderr(text: impl Display, end: &str) {
-    std::eprint!("{}{end}", guarded(text));
+    let _ = write!(std::io::stderr(), "{}{end}", guarded(text));
 }
 
 /// Works like the standard macro, but its output is [`guarded`].
