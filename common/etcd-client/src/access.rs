@@ -183,6 +183,11 @@ impl Access {
         Box::pin(self.open_channel(endpoint))
     }
 
+    /// Whether connections to `endpoint` are encrypted.
+    pub fn uses_tls(&self, endpoint: &str) -> bool {
+        self.url(endpoint).starts_with("https://")
+    }
+
     /// As in etcdctl, `host:port` means TLS if there are certificates.
     pub(crate) fn url(&self, endpoint: &str) -> String {
         if endpoint.contains("://") {

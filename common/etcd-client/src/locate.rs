@@ -7,6 +7,8 @@ use std::error::Error as _;
 use std::path::PathBuf;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 
@@ -143,15 +145,34 @@ impl Store {
         }
     }
 
+    /// Asks all endpoints at once, so that a frozen member holds nothing up. The error is that of
+    /// the first endpoint.
     async fn ask_for_status(&self) -> Result<()> {
-        let connection = connection::connect_to_any(&self.access, self.endpoints.clone()).await?;
+        let mut answers = FuturesUnordered::new();
+        for (place, endpoint) in self.endpoints.iter().enumerate() {
+            answers.push(async move { (place, self.ask_one(endpoint).await) });
+        }
+
+        let mut outcome = Ok(());
+        while let Some((place, answer)) = answers.next().await {
+            match answer {
+                Ok(()) => return Ok(()),
+                Err(error) if place == 0 => outcome = Err(error),
+                Err(_) => {}
+            }
+        }
+        outcome
+    }
+
+    async fn ask_one(&self, endpoint: &str) -> Result<()> {
+        let connection = connection::connect(&self.access, endpoint).await?;
         let mut client = MaintenanceClient::new(connection);
 
         match client.status(pb::StatusRequest {}).await {
             // A status without a cause is the server's own, and a refusal is an answer too.
             Err(status) if status.source().is_some() => {
                 let cause = anyhow::Error::new(status).root_cause().to_string();
-                Err(anyhow!(cause).context(Unreachable(self.endpoints[0].clone())))
+                Err(anyhow!(cause).context(Unreachable(endpoint.to_owned())))
             }
             Ok(_) | Err(_) => Ok(()),
         }
