@@ -23,13 +23,19 @@ const CATCH_UP_SILENCE_MAX: Duration = Duration::from_secs(45);
 
 pub(crate) struct WatchStream {
     pinned: PinnedConnection,
-    key: Bytes,
+    keys: Watched,
     watchers: u32,
     /// Where a new stream starts; 0 is the present. The reader keeps it up to date.
     pub resume_from: i64,
     silence_max: Duration,
     /// `None` after a failure.
     responses: Option<Responses>,
+}
+
+/// One key, or the keys up to `range_end` if that is not empty.
+struct Watched {
+    key: Bytes,
+    range_end: Bytes,
 }
 
 impl WatchStream {
@@ -40,8 +46,20 @@ impl WatchStream {
         watchers: u32,
         from: i64,
     ) -> Result<Self, Status> {
+        Self::open_range(pinned, key, Bytes::new(), watchers, from).await
+    }
+
+    /// Like [`WatchStream::open`], for the keys from `key` up to `range_end`.
+    pub(crate) async fn open_range(
+        pinned: PinnedConnection,
+        key: Bytes,
+        range_end: Bytes,
+        watchers: u32,
+        from: i64,
+    ) -> Result<Self, Status> {
+        let keys = Watched { key, range_end };
         let create = || async {
-            let mut responses = request(&pinned, &key, watchers, from).await?;
+            let mut responses = request(&pinned, &keys, watchers, from).await?;
             if from == 0 {
                 let created =
                     timeout(RESPONSE_TIMEOUT, await_created(&mut responses, watchers)).await;
@@ -57,7 +75,7 @@ impl WatchStream {
         };
         Ok(Self {
             pinned,
-            key,
+            keys,
             watchers,
             resume_from: from,
             silence_max,
@@ -80,7 +98,7 @@ impl WatchStream {
             Some(responses) => responses,
             None => {
                 sleep(RETRY_PAUSE).await;
-                request(&self.pinned, &self.key, self.watchers, self.resume_from).await?
+                request(&self.pinned, &self.keys, self.watchers, self.resume_from).await?
             }
         };
 
@@ -101,12 +119,13 @@ impl WatchStream {
 
 async fn request(
     pinned: &PinnedConnection,
-    key: &Bytes,
+    keys: &Watched,
     watchers: u32,
     from: i64,
 ) -> Result<Responses, Status> {
     let create = pb::WatchCreateRequest {
-        key: key.clone(),
+        key: keys.key.clone(),
+        range_end: keys.range_end.clone(),
         start_revision: from,
         ..Default::default()
     };
