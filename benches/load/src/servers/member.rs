@@ -139,7 +139,12 @@ impl Server {
     }
 
     pub(crate) async fn await_ready(&self, member: usize) -> Result<()> {
-        let ready = await_ready(&self.access, self.endpoint(member), self.start_timeout).await;
+        let ready = tokio::select! {
+            ready = await_ready(&self.access, self.endpoint(member), self.start_timeout) => ready,
+            () = await_exit(&self.members[member].child) => {
+                Err(anyhow::anyhow!("{} has exited", self.members[member].program.display()))
+            }
+        };
         ready.with_context(|| format!("{}:\n{}", self.name(), tail(&self.members[member].log)))
     }
 }
@@ -249,6 +254,18 @@ async fn await_ready(access: &Access, endpoint: &str, timeout: Duration) -> Resu
             Err(error) if Instant::now() > deadline => bail!("{endpoint} is not ready: {error:#}"),
             Err(_) => tokio::time::sleep(READY_POLL_INTERVAL).await,
         }
+    }
+}
+
+/// Waits until a process has exited, and leaves its status for the owner of `child` to collect.
+async fn await_exit(child: &Child) {
+    use rustix::process::{WaitId, WaitIdOptions, waitid};
+
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    while let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()))
+        && !matches!(waitid(WaitId::Pid(pid), options), Ok(Some(_)))
+    {
+        tokio::time::sleep(READY_POLL_INTERVAL).await;
     }
 }
 
