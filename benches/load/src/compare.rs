@@ -29,6 +29,21 @@ pub(crate) struct Row {
     pub confidence: f64,
     pub verdict: Verdict,
     pub pairs: usize,
+    /// Why the runs cannot tell. Without it, a verdict of `NotShown` means that any difference is
+    /// small.
+    pub doubt: Option<Doubt>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Doubt {
+    #[serde(rename = "too-few-pairs")]
+    FewPairs,
+    /// The measure is a percentile, and a run had too few samples for it.
+    #[serde(rename = "too-few-samples")]
+    FewSamples,
+    /// The interval includes 1, and also a large difference.
+    TooNoisy,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -36,7 +51,7 @@ pub(crate) struct Row {
 pub(crate) enum Verdict {
     Better,
     Worse,
-    /// The interval includes 1, or there are too few pairs.
+    /// The interval includes 1, or there is a [`Doubt`].
     NotShown,
 }
 
@@ -111,6 +126,8 @@ const FIGURES: &[Figure] = &[
     },
 ];
 
+/// A difference up to this share is small. Runs of different hours often differ by as much.
+pub(crate) const NOISE_MIN: f64 = 0.2;
 /// Fewer pairs are not significant.
 const PAIRS_MIN: usize = 3;
 /// It takes six pairs to reach it.
@@ -161,9 +178,20 @@ impl Figure {
                 .map(|run| (self.of)(run))
                 .collect::<Option<Vec<f64>>>()
         };
-        let own = figures(own)?;
-        let other = figures(other)?;
-        Row::of(self.measure, self.unit, self.higher_is_better, &own, &other)
+        let mut row = Row::of(
+            self.measure,
+            self.unit,
+            self.higher_is_better,
+            &figures(own)?,
+            &figures(other)?,
+        )?;
+
+        let mut runs = own.iter().chain(other);
+        if runs.any(|run| run.has_too_few_samples_for(self.measure)) {
+            row.verdict = Verdict::NotShown;
+            row.doubt = Some(Doubt::FewSamples);
+        }
+        Some(row)
     }
 }
 
@@ -195,6 +223,12 @@ impl Row {
             (true, _, true) => Verdict::Better,
             _ => Verdict::NotShown,
         };
+        let is_small = low >= 1.0 - NOISE_MIN && high <= 1.0 + NOISE_MIN;
+        let doubt = match verdict {
+            Verdict::NotShown if ratios.len() < PAIRS_MIN => Some(Doubt::FewPairs),
+            Verdict::NotShown if !is_small => Some(Doubt::TooNoisy),
+            Verdict::Better | Verdict::Worse | Verdict::NotShown => None,
+        };
 
         Some(Self {
             measure,
@@ -207,15 +241,18 @@ impl Row {
             confidence,
             verdict,
             pairs: ratios.len(),
+            doubt,
         })
     }
 
     pub(crate) fn verdict_text(&self) -> &'static str {
-        match self.verdict {
-            Verdict::Better => "better",
-            Verdict::Worse => "worse",
-            Verdict::NotShown if self.pairs < PAIRS_MIN => "too few pairs to tell",
-            Verdict::NotShown => "within the noise",
+        match (self.verdict, self.doubt) {
+            (Verdict::Better, _) => "better",
+            (Verdict::Worse, _) => "worse",
+            (Verdict::NotShown, Some(Doubt::FewPairs)) => "too few pairs to tell",
+            (Verdict::NotShown, Some(Doubt::FewSamples)) => "too few samples to tell",
+            (Verdict::NotShown, Some(Doubt::TooNoisy)) => "too noisy to tell",
+            (Verdict::NotShown, None) => "within the noise",
         }
     }
 }
@@ -277,6 +314,7 @@ mod tests {
             cost: None,
             fdatasync_us: None,
             load_average: 0.0,
+            open_loop: None,
         }
     }
 
@@ -330,6 +368,18 @@ mod tests {
             Verdict::NotShown,
             "two pairs are not significant"
         );
+    }
+
+    #[test]
+    fn a_wide_interval_is_not_called_noise() {
+        let text = |own: &[f64]| {
+            Row::of("p50", "µs", false, own, &[100.0; 3])
+                .unwrap()
+                .verdict_text()
+        };
+
+        assert_eq!(text(&[95.0, 101.0, 110.0]), "within the noise");
+        assert_eq!(text(&[20.0, 25.0, 110.0]), "too noisy to tell");
     }
 
     #[test]

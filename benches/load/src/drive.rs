@@ -1,5 +1,7 @@
 //! Runs a load against a server, in a closed or an open loop.
 
+use std::time::Instant;
+
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
 use tokio::task::JoinSet;
@@ -8,7 +10,9 @@ use crate::clock::{Clock, RealClock};
 use crate::connection::RETRY_PAUSE;
 use crate::load::{Kind, Load};
 use crate::measure::{self, Latency, Meter, Sample, histogram, micros};
+use crate::open_loop::{Generator, OpenLoop};
 use crate::operations::{self, Keys, Known};
+use crate::quota::Space;
 use crate::servers::Server;
 use crate::tally::{Operate, Pace, Plan, Tally, Window};
 use crate::threads::Threads;
@@ -22,11 +26,15 @@ pub(crate) async fn run(load: Load, server: &Server, plan: &Plan, round: u32) ->
     let keys = Keys {
         value_bytes: plan.value_bytes,
     };
+    let space = Space::of(server).await?;
     let prepared = match load.kind {
-        Kind::WatchResume => watchers::make_history(server, keys, load.clients).await,
+        Kind::WatchResume => watchers::make_history(server, keys, load.clients, &space).await,
         _ => operations::prepare(load, server, keys).await,
     };
-    prepared.with_context(|| format!("cannot prepare {load}"))?;
+    space
+        .verdict()
+        .and(prepared)
+        .with_context(|| format!("cannot prepare {load}"))?;
 
     let fdatasync_us = server
         .dir()
@@ -35,30 +43,59 @@ pub(crate) async fn run(load: Load, server: &Server, plan: &Plan, round: u32) ->
         .context("cannot probe the disk")?;
     let load_average = measure::load_average();
     let meter = Meter::start(server.pids());
-    let tally = apply(load, server, plan, keys)
-        .await
-        .with_context(|| format!("{load} on {}", server.name()))?;
+    let rate = plan.rate.filter(|_| load.kind.takes_rate());
+    let generator = rate.map(Generator::observe);
+    let applied = apply(load, server, plan, keys, &space).await;
+    let tally = space
+        .verdict()
+        .and(applied)
+        .with_context(|| format!("{load} on {}", server.description()))?;
 
-    let (from, until) = tally.span.context("the load has no measured time")?;
-    let seconds = until.duration_since(from).as_secs_f64();
+    let (from, until) = measured_time(&tally)?;
+    let open_loop = generator.map(|generator| generator.finish(&tally));
     Ok(Sample {
-        load: load.to_string(),
-        server: server.name().to_owned(),
-        round,
-        operations: tally.operations,
-        errors: tally.errors,
-        error: tally.error,
-        gap_us: micros(tally.gap),
-        seconds,
-        per_second: tally.operations as f64 / seconds,
-        latency_us: Latency::of(&tally.latency),
-        curve: measure::curve(&tally.latency),
         cost: meter
             .spent(from, until)
             .map(|(before, after)| after.since(before, tally.operations)),
         fdatasync_us,
         load_average,
+        ..sample(load.to_string(), server, round, &tally, open_loop)?
     })
+}
+
+/// Condenses a tally. The sample has neither the servers' costs nor the speed of their disk.
+pub(crate) fn sample(
+    load: String,
+    server: &Server,
+    round: u32,
+    tally: &Tally,
+    open_loop: Option<OpenLoop>,
+) -> Result<Sample> {
+    let (from, until) = measured_time(tally)?;
+    let seconds = until.duration_since(from).as_secs_f64();
+    Ok(Sample {
+        load,
+        server: server.name().to_owned(),
+        round,
+        operations: tally.operations,
+        errors: tally.errors,
+        error: tally.error.clone(),
+        gap_us: micros(tally.gap),
+        seconds,
+        per_second: tally.operations as f64 / seconds,
+        latency_us: Latency::of(&tally.latency),
+        curve: measure::curve(&tally.latency),
+        cost: None,
+        fdatasync_us: None,
+        load_average: measure::load_average(),
+        open_loop,
+    })
+}
+
+/// The time includes the overtime of an open loop, or its rate would be the one that was asked for.
+fn measured_time(tally: &Tally) -> Result<(Instant, Instant)> {
+    let (from, until) = tally.span.context("the load has no measured time")?;
+    Ok((from, tally.last_sent.map_or(until, |sent| sent.max(until))))
 }
 
 /// Restarts a follower, and measures the time from its start to its first linearizable read.
@@ -91,45 +128,72 @@ pub(crate) async fn restart(server: &mut Server, round: u32) -> Result<Sample> {
         cost: None,
         fdatasync_us: None,
         load_average,
+        open_loop: None,
     })
 }
 
-async fn apply(load: Load, server: &Server, plan: &Plan, keys: Keys) -> Result<Tally> {
+async fn apply(
+    load: Load,
+    server: &Server,
+    plan: &Plan,
+    keys: Keys,
+    space: &Space,
+) -> Result<Tally> {
     if let Kind::WatchLatency
     | Kind::WatchFanOut
     | Kind::PutBesideSlowWatchers
     | Kind::WatchResume = load.kind
     {
-        return watch_on(load, server, plan, keys).await;
+        return watch_on(load, server, plan, keys, space).await;
     }
 
     let connections = server.connect(load.clients.min(CONNECTIONS_MAX)).await?;
     let each =
         (0..load.clients as usize).map(|client| connections[client % connections.len()].clone());
+    let readers = Clients::of(plan);
+    let writers = readers.writing(space, keys.value_bytes);
     Ok(match load.kind {
-        Kind::Put => run_clients(each.map(|to| operations::Put::new(to, keys)), plan).await,
+        Kind::Put => {
+            writers
+                .run(each.map(|to| operations::Put::new(to, keys)))
+                .await
+        }
         Kind::Txn => {
             let known = Known::default();
             let clients = each.map(|to| operations::Update::new(to, keys, known.clone()));
-            run_clients(clients, plan).await
+            writers.run(clients).await
         }
-        Kind::Get => run_clients(each.map(|to| operations::Get::new(to, false)), plan).await,
+        Kind::Get => {
+            readers
+                .run(each.map(|to| operations::Get::new(to, false)))
+                .await
+        }
         Kind::GetSerializable => {
-            run_clients(each.map(|to| operations::Get::new(to, true)), plan).await
+            readers
+                .run(each.map(|to| operations::Get::new(to, true)))
+                .await
         }
         Kind::Range(count) => {
-            run_clients(each.map(|to| operations::Range::new(to, count)), plan).await
+            readers
+                .run(each.map(|to| operations::Range::new(to, count)))
+                .await
         }
-        Kind::LeaseGrant => run_clients(each.map(operations::Grant::new), plan).await,
+        Kind::LeaseGrant => {
+            readers
+                .writing(space, 0)
+                .run(each.map(operations::Grant::new))
+                .await
+        }
         Kind::LeaseKeepAlive => {
+            let _claim = space.claim(load.clients, 0)?;
             let renewing =
                 futures::future::try_join_all(each.map(operations::KeepAlive::open)).await?;
-            run_clients(renewing.into_iter(), plan).await
+            Clients::of(plan).run(renewing.into_iter()).await
         }
         Kind::Mixed => {
             let known = Known::default();
             let clients = each.map(|to| operations::Mixed::new(to, keys, known.clone()));
-            run_clients(clients, plan).await
+            writers.run(clients).await
         }
         Kind::WatchLatency
         | Kind::WatchFanOut
@@ -137,14 +201,21 @@ async fn apply(load: Load, server: &Server, plan: &Plan, keys: Keys) -> Result<T
         | Kind::WatchResume => {
             unreachable!("{load} is run by `watch_on`")
         }
-        Kind::Fill => operations::fill(each.collect(), plan.keys, keys).await?,
+        Kind::Fill => operations::fill(each.collect(), plan.keys, keys, space).await?,
+        Kind::Sweep => bail!("{load} is run by `sweep::run`"),
         Kind::Restart => bail!("{load} is run by `restart`"),
         Kind::Failover(fault) => bail!("{fault} is run by `failover::trial`"),
     })
 }
 
 /// Runs a load with watchers.
-async fn watch_on(load: Load, server: &Server, plan: &Plan, keys: Keys) -> Result<Tally> {
+async fn watch_on(
+    load: Load,
+    server: &Server,
+    plan: &Plan,
+    keys: Keys,
+    space: &Space,
+) -> Result<Tally> {
     let threads = Threads::new()?;
     let connections = server
         .connect_pinned(&threads, load.clients.min(CONNECTIONS_MAX))
@@ -154,46 +225,105 @@ async fn watch_on(load: Load, server: &Server, plan: &Plan, keys: Keys) -> Resul
         (0..load.clients as usize).map(|client| connections[client % connections.len()].clone());
 
     match load.kind {
-        Kind::WatchLatency => watchers::watch_latency(each.collect(), writer, plan).await,
-        Kind::WatchFanOut => watchers::fan_out(load.clients, &connections, writer, plan).await,
+        Kind::WatchLatency => watchers::watch_latency(each.collect(), writer, plan, space).await,
+        Kind::WatchFanOut => {
+            watchers::fan_out(load.clients, &connections, writer, plan, space).await
+        }
         Kind::WatchResume => watchers::resume(each.collect()).await,
         Kind::PutBesideSlowWatchers => {
             let slow = (load.clients / 100).max(1) as usize;
             let _watched = watchers::watch_and_stall(each.collect(), slow).await?;
             let writer = watchers::PutWatched::new(server.connect(1).await?.remove(0), keys);
-            Ok(run_clients([writer].into_iter(), plan).await)
+            let writers = Clients::of(plan).writing(space, keys.value_bytes);
+            Ok(writers.run([writer].into_iter()).await)
         }
         _ => unreachable!("{load} has no watchers"),
     }
 }
 
 /// Beyond this number, clients share connections.
-const CONNECTIONS_MAX: u32 = 100;
+pub(crate) const CONNECTIONS_MAX: u32 = 100;
 
-/// Runs all clients concurrently, in a closed or an open loop.
-async fn run_clients<O: Operate>(clients: impl ExactSizeIterator<Item = O>, plan: &Plan) -> Tally {
-    let window = Window::starting_now(plan);
-    let count = u32::try_from(clients.len()).unwrap_or(u32::MAX).max(1);
-    // A set, so that an interruption stops the clients.
-    let mut tasks = JoinSet::new();
-    for (number, client) in clients.enumerate() {
-        let pace = plan
-            .rate
-            .map(|rate| Pace::of(rate, count, number as u32, window.begin));
-        tasks.spawn(one_client(client, window, pace, RealClock));
+/// How the clients of one run operate: in a closed or an open loop, and whether they write.
+#[derive(Clone)]
+pub(crate) struct Clients {
+    plan: Plan,
+    /// `None` for a window that begins once the clients are made.
+    window: Option<Window>,
+    writes: Option<Writes>,
+}
+
+/// Each operation may store a value of this size.
+#[derive(Clone)]
+struct Writes {
+    space: Space,
+    value_bytes: usize,
+}
+
+impl Clients {
+    fn of(plan: &Plan) -> Self {
+        Self {
+            plan: *plan,
+            window: None,
+            writes: None,
+        }
     }
 
-    let mut all = Tally::over((window.from, window.until));
-    for tally in tasks.join_all().await {
-        all.add(&tally);
+    pub(crate) fn within(plan: &Plan, window: Window) -> Self {
+        Self {
+            window: Some(window),
+            ..Self::of(plan)
+        }
     }
-    all
+
+    /// The clients stop when `space` is used up.
+    pub(crate) fn writing(&self, space: &Space, value_bytes: usize) -> Self {
+        let space = space.clone();
+        Self {
+            writes: Some(Writes { space, value_bytes }),
+            ..self.clone()
+        }
+    }
+
+    /// Runs all clients concurrently.
+    pub(crate) async fn run<O: Operate>(&self, clients: impl Iterator<Item = O>) -> Tally {
+        let clients: Vec<O> = clients.collect();
+        let count = u32::try_from(clients.len()).unwrap_or(u32::MAX).max(1);
+        let window = self
+            .window
+            .unwrap_or_else(|| Window::starting_now(&self.plan));
+
+        // A set, so that an interruption stops the clients.
+        let mut tasks = JoinSet::new();
+        for (client, number) in clients.into_iter().zip(0..) {
+            let pace = self
+                .plan
+                .rate
+                .map(|rate| Pace::of(rate, count, number, window.begin));
+            tasks.spawn(one_client(
+                client,
+                window,
+                pace,
+                self.writes.clone(),
+                RealClock,
+            ));
+        }
+
+        let mut all = Tally::over((window.from, window.until));
+        for tally in tasks.join_all().await {
+            all.add(&tally);
+            // A watcher on this thread may still be timing its last events.
+            tokio::task::yield_now().await;
+        }
+        all
+    }
 }
 
 async fn one_client(
     mut client: impl Operate,
     window: Window,
     mut pace: Option<Pace>,
+    writes: Option<Writes>,
     clock: impl Clock,
 ) -> Tally {
     let mut tally = Tally::default();
@@ -208,6 +338,23 @@ async fn one_client(
             return tally;
         }
 
+        let now = clock.now();
+        if window.is_overtime_over(now) {
+            if window.counts(start) {
+                tally.count_unsent(start, now);
+            }
+            continue;
+        }
+        tally.last_sent = Some(now);
+
+        let claim = writes
+            .as_ref()
+            .map(|writes| writes.space.claim(1, writes.value_bytes));
+        let Ok(_claim) = claim.transpose() else {
+            return tally;
+        };
+
+        client.expect(start);
         let outcome = client.operate().await;
         let end = clock.now();
         let failed = outcome.is_err();
@@ -285,7 +432,7 @@ mod tests {
         };
 
         let pace = rate.map(|rate| Pace::of(rate, 1, 0, begin));
-        let tally = one_client(client, Window::starting_at(begin, &plan), pace, clock).await;
+        let tally = one_client(client, Window::starting_at(begin, &plan), pace, None, clock).await;
 
         let mut latencies = Vec::new();
         for value in tally.latency.iter_recorded() {

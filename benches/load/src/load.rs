@@ -41,6 +41,8 @@ pub(crate) enum Kind {
     Fill,
     /// Time from restarting a member to its first linearizable read.
     Restart,
+    /// Puts at one rate after the other, and a watcher of all of them. It chooses its own clients.
+    Sweep,
     /// Not a load: the effect of a leader failure on clients.
     Failover(Fault),
 }
@@ -48,6 +50,11 @@ pub(crate) enum Kind {
 /// The names of groups of loads.
 pub(crate) const OVERVIEW_NAME: &str = "overview";
 pub(crate) const ALL_NAME: &str = "all";
+
+const SWEEP_NAME: &str = "sweep";
+
+/// What people call a load that has another name here.
+const SYNONYMS: [(&str, &str); 3] = [("write", "put"), ("read", "get"), ("list", "range")];
 
 /// Latency and throughput of writes, reads and watches.
 pub(crate) const OVERVIEW: [Load; 6] = [
@@ -146,6 +153,12 @@ const ALL: &[Named] = &[
         about: "time to catch up from an old revision, all watchers at once, 100 revisions per watcher",
     },
     Named {
+        name: SWEEP_NAME,
+        kind: Kind::Sweep,
+        clients: &[1],
+        about: "write and watch latency at rising rates of puts, and the highest rate that keeps --max-p99",
+    },
+    Named {
         name: "fill",
         kind: Kind::Fill,
         clients: &[64],
@@ -191,6 +204,15 @@ impl Kind {
         matches!(self, Self::Failover(fault) if fault.needs_isolation())
     }
 
+    /// Whether `--rate` makes it an open loop.
+    pub(crate) fn takes_rate(self) -> bool {
+        use Kind::{Failover, Fill, Restart, WatchFanOut, WatchResume};
+        !matches!(
+            self,
+            WatchFanOut | WatchResume | Fill | Restart | Failover(_)
+        )
+    }
+
     /// The directories below `bench/` that it writes to.
     pub(crate) fn directories(self) -> &'static [&'static str] {
         match self {
@@ -201,6 +223,7 @@ impl Kind {
             Self::WatchFanOut => &["fan-out"],
             Self::WatchResume => &["resumed"],
             Self::Fill => &["fill"],
+            Self::Sweep => &["sweep"],
             // The last two run only on members that are removed afterwards.
             Self::LeaseGrant | Self::LeaseKeepAlive | Self::Restart | Self::Failover(_) => &[],
         }
@@ -223,6 +246,7 @@ impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
             Kind::Failover(fault) => fault.fmt(f),
+            Kind::Sweep => f.write_str(SWEEP_NAME),
             kind => write!(f, "{}:{}", kind.named().name, self.clients),
         }
     }
@@ -235,7 +259,8 @@ pub(crate) struct Loads {
 }
 
 impl Loads {
-    /// Parses names such as `put` and `put:64`. `all` selects the loads that are `possible`.
+    /// Parses names such as `put` and `put:64`. `all` selects the loads that are `possible`, except
+    /// for the sweep.
     ///
     /// # Errors
     /// When a load is unknown.
@@ -255,7 +280,7 @@ impl Loads {
             if word == ALL_NAME {
                 list.extend(
                     ALL.iter()
-                        .filter(|named| possible(named.kind))
+                        .filter(|named| named.kind != Kind::Sweep && possible(named.kind))
                         .flat_map(every),
                 );
                 continue;
@@ -265,10 +290,13 @@ impl Loads {
                 .split_once(':')
                 .map_or((&**word, None), |(name, clients)| (name, Some(clients)));
             let Some(named) = ALL.iter().find(|named| named.name == name) else {
-                bail!("unknown load {name:?}; see `kontiki bench --list`");
+                bail!("unknown load {name:?}; {}", advice(name));
             };
             match clients.map(str::parse) {
                 None => list.extend(every(named)),
+                Some(_) if named.kind == Kind::Sweep => {
+                    bail!("{word}: the sweep chooses its own clients; --rate sets its rates")
+                }
                 Some(Ok(clients)) if clients > 0 => list.push(Load::of(named.kind, clients)),
                 Some(_) => bail!("{word}: invalid number of clients; use for example {name}:64"),
             }
@@ -292,6 +320,49 @@ impl Loads {
     }
 }
 
+/// Says which loads or subcommands somebody may have meant by an unknown name.
+fn advice(unknown: &str) -> String {
+    let typed = unknown.to_lowercase().replace(['-', '_'], "");
+    let synonym = SYNONYMS.iter().find(|(word, _)| typed.starts_with(word));
+    let meant = synonym.map_or(&*typed, |(_, name)| name);
+
+    let command = <crate::Arguments as clap::Args>::augment_args(clap::Command::new("bench"));
+    let subcommands = command.get_subcommands().map(clap::Command::get_name);
+    let loads = ALL.iter().map(|named| named.name);
+    let similar: Vec<String> = loads
+        .chain([OVERVIEW_NAME, ALL_NAME])
+        .chain(subcommands)
+        .filter(|name| is_similar(meant, &name.replace('-', "")))
+        .map(|name| format!("`kontiki bench {name}`"))
+        .collect();
+
+    if similar.is_empty() {
+        "see `kontiki bench --list`".to_owned()
+    } else {
+        format!("try {}, or see `kontiki bench --list`", similar.join(", "))
+    }
+}
+
+/// Whether `typed` is a part of the name, or differs from it by one slip of the fingers.
+fn is_similar(typed: &str, name: &str) -> bool {
+    const LETTERS_MIN: usize = 3;
+    // Leaving out one letter of each also covers two letters that are swapped.
+    let variants = |word: &str| -> Vec<String> {
+        let without = |skipped| {
+            let letters = word.chars().enumerate();
+            letters
+                .filter(|(place, _)| *place != skipped)
+                .map(|(_, letter)| letter)
+                .collect()
+        };
+        (0..=word.chars().count()).map(without).collect()
+    };
+
+    let of_name = variants(name);
+    typed.len() >= LETTERS_MIN
+        && (name.contains(typed) || variants(typed).iter().any(|it| of_name.contains(it)))
+}
+
 /// One line per load, for `--list`.
 pub(crate) fn list() -> String {
     let mut text = String::new();
@@ -304,7 +375,7 @@ pub(crate) fn list() -> String {
     {
         let clients: Vec<String> = clients.iter().map(u32::to_string).collect();
         let _ = match kind {
-            Kind::Failover(_) => writeln!(text, "{name:<18} {about}"),
+            Kind::Failover(_) | Kind::Sweep => writeln!(text, "{name:<18} {about}"),
             _ => writeln!(text, "{name:<18} {about} [clients: {}]", clients.join(", ")),
         };
     }
@@ -316,7 +387,7 @@ pub(crate) fn list() -> String {
     );
     let _ = writeln!(
         text,
-        "{ALL_NAME:<18} every load that is possible; puts over a million keys"
+        "{ALL_NAME:<18} every load that is possible, except the sweep; puts over a million keys"
     );
     text
 }
@@ -329,6 +400,23 @@ mod tests {
         let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
         let loads = Loads::select(&words, |_| true).map_err(|error| error.to_string())?;
         Ok(loads.iter().map(ToString::to_string).collect())
+    }
+
+    #[test]
+    fn an_unknown_load_gets_a_suggestion() {
+        for (typed, expected) in [
+            (
+                "watch",
+                "try `kontiki bench watch-latency`, `kontiki bench watch-fan-out`",
+            ),
+            ("writes", "try `kontiki bench put`, or"),
+            ("fail-over", "try `kontiki bench failover`, or"),
+            ("swepe", "try `kontiki bench sweep`, or"),
+            ("nothing", "see `kontiki bench --list`"),
+            ("", "see `kontiki bench --list`"),
+        ] {
+            assert!(advice(typed).starts_with(expected), "{}", advice(typed));
+        }
     }
 
     #[test]

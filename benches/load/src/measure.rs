@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::task::AbortHandle;
 
+use crate::open_loop::OpenLoop;
+
 /// Latencies in microseconds, up to two minutes, with three significant digits.
 pub(crate) fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 120_000_000, 3).expect("the bounds are in order")
@@ -45,6 +47,10 @@ impl Latency {
     }
 }
 
+/// The samples that each percentile needs. With fewer, the chance exceeds 5 % that all of them are
+/// below the true percentile.
+const SAMPLES_MIN: [(&str, u64); 3] = [("p90", 30), ("p99", 300), ("p99.9", 3000)];
+
 /// Ten steps for each halving of the distance to 100 %.
 pub(crate) fn curve(histogram: &Histogram<u64>) -> Vec<(f64, u64)> {
     histogram
@@ -76,20 +82,44 @@ pub(crate) struct Sample {
     pub fdatasync_us: Option<Probe>,
     /// One-minute load average before the run.
     pub load_average: f64,
+    /// Only for a run at a given rate.
+    pub open_loop: Option<OpenLoop>,
 }
 
 impl Sample {
-    /// `None` for a run without errors.
-    pub(crate) fn trouble(&self) -> Option<String> {
+    /// Whether `measure` is a percentile that this run cannot support.
+    pub(crate) fn has_too_few_samples_for(&self, measure: &str) -> bool {
+        let mut needs = SAMPLES_MIN.into_iter();
+        needs.any(|(percentile, needed)| percentile == measure && self.operations < needed)
+    }
+
+    /// Describes the errors, if there were any.
+    pub(crate) fn errors_text(&self) -> Option<String> {
         let error = self.error.as_ref()?.escape_debug();
-        let server = &self.server;
-        let round = self.round + 1;
         let errors = self.errors;
         let gap_s = self.gap_us as f64 / 1e6;
         Some(format!(
-            "{server}, round {round}: {errors} errors, up to {gap_s:.3} s without service; the first: {error}"
+            "{errors} errors, up to {gap_s:.3} s without service; the first: {error}"
         ))
     }
+}
+
+/// Describes the errors of runs, and the rates that they have not kept.
+pub(crate) fn troubles(runs: &[&Sample]) -> Vec<String> {
+    let has_two_servers = runs.iter().any(|run| run.server != runs[0].server);
+    let mut lines = Vec::new();
+    for run in runs {
+        let subject = if has_two_servers {
+            &run.server
+        } else {
+            &run.load
+        };
+        let shortfall = run.open_loop.and_then(|it| it.shortfall(run));
+        for trouble in run.errors_text().into_iter().chain(shortfall) {
+            lines.push(format!("{subject}, round {}: {trouble}", run.round + 1));
+        }
+    }
+    lines
 }
 
 /// Cost of an operation, summed over all members of a server.

@@ -24,11 +24,12 @@ use crate::connection::{
     Connection, OUTAGE_MAX, RESPONSE_TIMEOUT, RETRY_PAUSE, closed, is_outage, persist,
 };
 use crate::load::{Kind, Load};
+use crate::quota::Space;
 use crate::servers::Server;
 use crate::tally::{Operate, Tally};
 
 /// Number of keys for puts and gets.
-const KEYS: u32 = 10_000;
+pub(crate) const KEYS: u32 = 10_000;
 const TXN_OPS: u32 = 100;
 const LEASE_TTL_S: i64 = 600;
 
@@ -52,10 +53,9 @@ pub(crate) struct Keys {
 impl Keys {
     pub(crate) fn value(self) -> Bytes {
         // Random, so that compression in the store has no effect.
-        let mut random = random();
-        (0..self.value_bytes)
-            .map(|_| random.random::<u8>())
-            .collect()
+        let mut value = vec![0; self.value_bytes];
+        random().fill(&mut value[..]);
+        value.into()
     }
 }
 
@@ -84,9 +84,13 @@ pub(crate) async fn prepare(load: Load, server: &Server, keys: Keys) -> Result<(
         return Ok(());
     }
 
+    let space = Space::of(server).await?;
+    space.ensure_room(count, keys.value_bytes)?;
+
     let value = keys.value();
-    let (kv, value) = (&kv, &value);
+    let (kv, value, space) = (&kv, &value, &space);
     let fill = |first: u32| async move {
+        let _claim = space.claim(TXN_OPS, value.len())?;
         let put = |number| pb::RequestOp {
             request: Some(Request::RequestPut(put(key(prefix, number), value))),
         };
@@ -102,6 +106,7 @@ pub(crate) async fn prepare(load: Load, server: &Server, keys: Keys) -> Result<(
     all.buffered(8)
         .try_collect::<()>()
         .await
+        .or_else(|status| space.verdict().and(Err(status.into())))
         .context("cannot put keys")
 }
 
@@ -403,13 +408,21 @@ impl Operate for KeepAlive {
 }
 
 /// Puts `count` keys once each, shared among all clients.
-pub(crate) async fn fill(clients: Vec<Connection>, count: u32, keys: Keys) -> Result<Tally> {
+pub(crate) async fn fill(
+    clients: Vec<Connection>,
+    count: u32,
+    keys: Keys,
+    space: &Space,
+) -> Result<Tally> {
+    space.ensure_room(count, keys.value_bytes)?;
+
     let next = Arc::new(AtomicUsize::new(0));
     let begin = Instant::now();
     let mut writers = JoinSet::new();
     for to in clients {
         let mut client = KvClient::new(to);
         let next = next.clone();
+        let space = space.clone();
         let value = keys.value();
         writers.spawn(async move {
             let mut tally = Tally::default();
@@ -418,6 +431,7 @@ pub(crate) async fn fill(clients: Vec<Connection>, count: u32, keys: Keys) -> Re
                 if number >= count {
                     return Ok::<_, Status>(tally);
                 }
+                let _claim = space.claim(1, value.len())?;
                 put_counted(&mut client, put(key("fill", number), &value), &mut tally).await?;
             }
         });

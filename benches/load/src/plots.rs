@@ -1,27 +1,28 @@
-//! Sections of a report with plots: latency percentiles of every load, and acknowledged writes
-//! around each failure.
+//! Sections of a report with plots: latency percentiles of every load, latency against load, and
+//! acknowledged writes around each failure.
 
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
 use crate::compare::{Comparison, Verdict};
 use crate::failover::Trial;
-use crate::measure::Sample;
+use crate::measure::{self, Sample};
 use crate::report::page::{escaped, paragraph, section};
-use crate::units::quantity;
+use crate::units::{grouped, quantity};
 
 const WIDTH: f64 = 640.0;
 const HEIGHT: f64 = 260.0;
 /// The axis labels take this much space on the left and at the bottom.
 const LEFT: f64 = 64.0;
 const BOTTOM: f64 = 34.0;
+const LABEL_WIDTH: f64 = 52.0;
 const COLOURS: [&str; 2] = ["#0b6e99", "#c2571a"];
 
 pub(crate) fn of_loads(all: &[Sample], comparisons: &[Comparison]) -> String {
     let mut html = String::new();
     for load in names(all.iter().map(|run| &*run.load)) {
         let runs: Vec<&Sample> = all.iter().filter(|run| run.load == load).collect();
-        let troubles = runs.iter().filter_map(|run| run.trouble());
+        let troubles = measure::troubles(&runs).into_iter();
 
         let mut content: String = troubles.map(|text| paragraph("worse", &text)).collect();
         content += &percentiles(&runs);
@@ -47,6 +48,68 @@ pub(crate) fn of_faults(all: &[Trial]) -> String {
         html += &section(&fault.to_string(), &content);
     }
     html
+}
+
+/// One server's latency at one rate of a sweep.
+pub(crate) struct LatencyAtRate<'a> {
+    pub server: &'a str,
+    pub rate: u32,
+    pub p50_us: f64,
+    pub p99_us: f64,
+    /// It is not if the benchmark itself was too slow.
+    pub is_conclusive: bool,
+}
+
+/// Draws the p99 and the p50 of each server against the rate. The points ascend in their rates.
+pub(crate) fn against_load(series: &str, points: &[LatencyAtRate<'_>], p99_max_us: f64) -> String {
+    let rates = || points.iter().map(|point| f64::from(point.rate));
+    let slowest = points
+        .iter()
+        .map(|point| point.p99_us)
+        .fold(p99_max_us, f64::max);
+    let fastest = points
+        .iter()
+        .map(|point| point.p50_us)
+        .fold(p99_max_us, f64::min);
+    let mut plot = Plot::new(
+        Axis::logarithmic(
+            rates().fold(f64::INFINITY, f64::min) / 1.2,
+            rates().fold(1.0, f64::max) * 1.2,
+        ),
+        Axis::logarithmic(fastest.max(1.0) * 0.7, slowest.max(1.0) * 1.5),
+    );
+
+    // Rates that the user has chosen can be too close for a label each.
+    let mut free_from = 0.0;
+    for rate in rates() {
+        let x = plot.at(rate, plot.y.low).x;
+        if x >= free_from {
+            plot.mark_x(rate, &format!("{}/s", grouped(rate)));
+            free_from = x + LABEL_WIDTH;
+        }
+    }
+    for mark in ticks(plot.y) {
+        plot.mark_y(mark, &time(mark));
+    }
+    plot.limit(p99_max_us);
+
+    let servers = names(points.iter().map(|point| point.server));
+    for server in &servers {
+        let own = || points.iter().filter(|point| point.server == *server);
+        let colour = colour(&servers, server);
+        plot.line(own().map(|point| (point.rate.into(), point.p99_us)), colour);
+        plot.dashed_line(own().map(|point| (point.rate.into(), point.p50_us)), colour);
+        for point in own() {
+            let fill = if point.is_conclusive { colour } else { "#fff" };
+            plot.circle(point.rate.into(), point.p99_us, colour, fill);
+        }
+    }
+
+    let mut note = format!("{series} latency by puts per second: p99, and p50 dashed");
+    if points.iter().any(|point| !point.is_conclusive) {
+        note += "; at a hollow point, the benchmark itself was too slow";
+    }
+    plot.end(&servers, &note)
 }
 
 /// A plot with two axes.
@@ -179,6 +242,36 @@ impl Plot {
             self.svg,
             "<polyline fill=\"none\" stroke=\"{colour}\" stroke-opacity=\".75\" stroke-width=\"1.6\" points=\"{}\"/>",
             coordinates.join(" ")
+        );
+    }
+
+    fn dashed_line(&mut self, points: impl Iterator<Item = (f64, f64)>, colour: &str) {
+        self.svg += "<g stroke-dasharray=\"4 4\">";
+        self.line(points, colour);
+        self.svg += "</g>";
+    }
+
+    /// Draws a level across the plot.
+    fn limit(&mut self, value: f64) {
+        self.line(
+            [(self.x.low, value), (self.x.high, value)].into_iter(),
+            "#555",
+        );
+        let Pixel { x, y } = self.at(self.x.low, value);
+        let _ = write!(
+            self.svg,
+            "<text x=\"{:.1}\" y=\"{:.1}\">limit: {}</text>",
+            x + 4.0,
+            y - 4.0,
+            time(value)
+        );
+    }
+
+    fn circle(&mut self, x: f64, y: f64, colour: &str, fill: &str) {
+        let Pixel { x, y } = self.at(x, y);
+        let _ = write!(
+            self.svg,
+            "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3\" stroke=\"{colour}\" fill=\"{fill}\"/>"
         );
     }
 

@@ -6,7 +6,9 @@
 mod baseline;
 pub(crate) mod figures;
 mod origin;
+mod other_work;
 pub(crate) mod page;
+mod settings;
 mod threshold;
 
 use std::io::Write as _;
@@ -15,11 +17,13 @@ use std::{fmt, fs, io};
 
 use anyhow::{Context as _, Result, bail};
 use kontiki_output::{guarded, redacted};
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use self::baseline::{Baseline, Change, Verdict};
 use self::figures::{Figure, Figures};
 use self::origin::Origin;
+use self::other_work::OtherWork;
 use self::threshold::{Check, Threshold};
 use crate::servers::Description;
 use crate::table;
@@ -63,6 +67,8 @@ pub(crate) struct Report<'a> {
     flags: &'a Flags,
     origin: Origin,
     baseline: Option<Baseline>,
+    /// Why the figures may mislead. A warning fails no run.
+    warnings: Mutex<Vec<String>>,
 }
 
 /// What a benchmark has measured, also if it has failed halfway.
@@ -87,6 +93,7 @@ struct Summary<'a> {
     origin: &'a Origin,
     passed: bool,
     failures: &'a [String],
+    warnings: Vec<String>,
     servers: &'a [Description],
     figures: &'a [Figure],
     thresholds: Vec<Check>,
@@ -98,6 +105,8 @@ struct Comparison<'a> {
     #[serde(flatten)]
     origin: &'a Origin,
     changes: Vec<Change>,
+    /// Why the comparison may mislead.
+    notes: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -122,10 +131,18 @@ impl<'a> Report<'a> {
         if let Some(dir) = &flags.report {
             fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         }
+
+        // The benchmark has started nothing yet, so all work on this machine is somebody else's.
+        let other_work = OtherWork::sample();
+        let warnings = other_work.and_then(OtherWork::warning).into_iter();
         Ok(Self {
             flags,
-            origin: Origin::here(benchmark, version),
+            origin: Origin {
+                other_work,
+                ..Origin::here(benchmark, version)
+            },
             baseline,
+            warnings: Mutex::new(warnings.collect()),
         })
     }
 
@@ -154,14 +171,26 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// The warning goes where the table goes, so that it stays with figures that are saved to a
-    /// file.
+    /// Says why the figures may mislead: now, and later in the JSON and on the page. Call it after
+    /// [`Report::introduce`]. The same warning is given only once.
+    pub(crate) fn warn(&self, warning: String) {
+        let mut warnings = self.warnings.lock();
+        if !warnings.contains(&warning) {
+            self.say(format_args!("warning: {warning}"));
+            warnings.push(warning);
+        }
+    }
+
+    /// Warnings go where the table goes, so that they stay with figures that are saved to a file.
     pub(crate) fn introduce(&self) {
         if !IS_OPTIMISED {
             self.say(format_args!("warning: {NOT_OPTIMISED}\n"));
         }
         if self.is_text() {
             println!("{}", self.origin.headline());
+        }
+        for warning in self.warnings.lock().iter() {
+            self.say(format_args!("warning: {warning}"));
         }
     }
 
@@ -193,12 +222,17 @@ impl<'a> Report<'a> {
             origin: &self.origin,
             passed: failures.is_empty(),
             failures: &failures,
+            warnings: self.warnings.lock().clone(),
             servers: outcome.servers,
             figures: outcome.figures.all(),
             thresholds: checks,
-            baseline: self.baseline.as_ref().map(|baseline| Comparison {
-                origin: baseline.origin(),
-                changes: baseline.compare(&judged),
+            baseline: self.baseline.as_ref().map(|baseline| {
+                let changes = baseline.compare(&judged);
+                Comparison {
+                    origin: baseline.origin(),
+                    notes: baseline.notes(&self.origin, outcome.servers.first(), &changes),
+                    changes,
+                }
             }),
         };
         let published = self.publish(&summary, &outcome);
@@ -234,7 +268,12 @@ impl<'a> Report<'a> {
                 .with_context(|| format!("cannot write to {}", dir.display()))?;
             eprintln!("{}", dir.join(PAGE_FILE).display());
         }
-        printed.context("cannot print the results")
+
+        match printed {
+            // The reader has seen enough, and the exit code is still the verdict's.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            printed => printed.context("cannot print the results"),
+        }
     }
 }
 
@@ -250,7 +289,7 @@ impl Summary<'_> {
         if let Some(baseline) = &self.baseline {
             text += &format!("\n{}\n", baseline.title());
             text += &baseline.table();
-            for note in baseline.notes(self.origin) {
+            for note in &baseline.notes {
                 text += &format!("  {note}\n");
             }
         }
@@ -287,29 +326,6 @@ impl Comparison<'_> {
             text += &format!("  {hidden} of {all} figures are within the noise.\n");
         }
         text
-    }
-
-    /// Why the comparison may mislead.
-    fn notes(&self, own: &Origin) -> Vec<String> {
-        let mut notes = Vec::new();
-        if self.changes.is_empty() {
-            notes.push("The baseline has none of these figures.".to_owned());
-        }
-        if !self.origin.machine.is_like(&own.machine) {
-            notes.push(format!(
-                "The baseline is of another machine: {}.",
-                self.origin.machine
-            ));
-        }
-        if self.origin.optimised != own.optimised {
-            notes.push("Only one of the two programs is optimised.".to_owned());
-        }
-        if self.changes.iter().any(Change::has_unknown_noise) {
-            notes.push(format!(
-                "It takes {RUNS_FOR_NOISE} runs of a figure to know its noise."
-            ));
-        }
-        notes
     }
 }
 

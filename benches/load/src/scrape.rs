@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+pub(crate) const ROUND_TRIP_METRIC: &str = "etcd_network_peer_round_trip_time_seconds";
+
 /// One page of `/metrics`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scrape(BTreeMap<String, f64>);
@@ -9,6 +11,8 @@ pub(crate) struct Scrape(BTreeMap<String, f64>);
 /// The observations of one histogram.
 #[derive(Debug, Default)]
 pub(crate) struct Distribution {
+    /// The value of the label that tells it from the histogram's other distributions.
+    label: Option<String>,
     buckets: Vec<Bucket>,
     sum: f64,
     count: f64,
@@ -69,6 +73,25 @@ impl Scrape {
         Some(format!("Kontiki {version}{remark}"))
     }
 
+    /// Returns the value of a metric without labels.
+    pub(crate) fn value(&self, name: &str) -> Option<f64> {
+        self.0.get(name).copied()
+    }
+
+    /// Returns the round trips of the probes that this peer has answered, if there are any.
+    pub(crate) fn round_trips_to(&self, peer: u64) -> Option<Distribution> {
+        let label = Some(format!("{peer:x}"));
+        let all = self.distributions(ROUND_TRIP_METRIC, "To");
+        all.into_iter().find(|found| found.label == label)
+    }
+
+    /// Returns the IDs of the peers to which this member is connected.
+    pub(crate) fn active_peers(&self) -> impl Iterator<Item = u64> {
+        self.family("etcd_network_active_peers")
+            .filter(|series| series.value > 0.0)
+            .filter_map(|series| u64::from_str_radix(series.label("Remote")?, 16).ok())
+    }
+
     fn label(&self, name: &str, label: &str) -> Option<&str> {
         self.family(name).next()?.label(label)
     }
@@ -87,7 +110,12 @@ impl Scrape {
             distribution.buckets.extend(series.bucket());
         }
 
-        all.into_values()
+        let labelled = |(label, found): (Option<&str>, Distribution)| Distribution {
+            label: label.map(str::to_owned),
+            ..found
+        };
+        all.into_iter()
+            .map(labelled)
             .filter(|found| found.count > 0.0)
             .collect()
     }

@@ -1,6 +1,7 @@
 //! The servers under test: running ones, or clusters of three members that the benchmark starts.
 
 mod member;
+mod roll_call;
 mod start;
 
 use std::collections::BTreeSet;
@@ -9,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use futures::TryFutureExt as _;
+use futures::future::select_ok;
+use futures::{FutureExt as _, TryFutureExt as _};
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use kontiki_etcd_client::locate::{Source, Store};
@@ -18,6 +20,7 @@ use serde::Serialize;
 use tonic::Status;
 
 use self::member::Member;
+pub(crate) use self::roll_call::Layout;
 pub(crate) use self::start::{Program, Servers, Shape};
 use crate::access::Access;
 use crate::connection::{self, Connection};
@@ -48,6 +51,10 @@ pub(crate) struct Description {
     pub round_trip_us: Option<u64>,
     /// Memory of the largest member before the first request.
     pub idle_bytes: Option<u64>,
+    /// Known after a roll call.
+    pub layout: Option<Layout>,
+    /// The members that a roll call has missed, by their names or else their URLs.
+    pub missing: Vec<String>,
 }
 
 impl fmt::Display for Description {
@@ -75,6 +82,20 @@ pub(crate) struct Server {
 impl Server {
     /// A server that is running already.
     pub(crate) async fn at(name: &str, store: &Store) -> Result<Self> {
+        let mut server = Self::unidentified(name, store);
+        server.identify().await?;
+        Ok(server)
+    }
+
+    /// Like [`Server::at`], but after a roll call, so without the members that do not serve.
+    pub(crate) async fn serving_at(name: &str, store: &Store) -> Result<Self> {
+        let mut server = Self::unidentified(name, store);
+        server.call_roll().await?;
+        server.identify().await?;
+        Ok(server)
+    }
+
+    fn unidentified(name: &str, store: &Store) -> Self {
         let description = Description {
             name: name.to_owned(),
             endpoints: store.endpoints.clone(),
@@ -84,16 +105,14 @@ impl Server {
             },
             ..Description::default()
         };
-        let mut server = Self {
+        Self {
             description,
             access: store.access.clone(),
             members: Vec::new(),
             dir: None,
             start_timeout: START_TIMEOUT,
             prefers_follower: false,
-        };
-        server.identify().await?;
-        Ok(server)
+        }
     }
 
     /// Asks for the version and the build.
@@ -122,11 +141,13 @@ impl Server {
 
     /// The metrics of each endpoint that serves them.
     pub(crate) async fn scrape(&self) -> Vec<Option<Scrape>> {
-        let scrape = async |endpoint: &String| {
-            let text = self.access.metrics(endpoint).await.ok()?;
-            Some(Scrape::parse(&text))
-        };
-        futures::future::join_all(self.description.endpoints.iter().map(scrape)).await
+        let members = 0..self.description.endpoints.len();
+        futures::future::join_all(members.map(|member| self.scrape_one(member))).await
+    }
+
+    pub(crate) async fn scrape_one(&self, member: usize) -> Option<Scrape> {
+        let text = self.access.metrics(self.endpoint(member)).await.ok()?;
+        Some(Scrape::parse(&text))
     }
 
     /// Whether the benchmark has started the members on a tmpfs.
@@ -188,16 +209,21 @@ impl Server {
         }
     }
 
+    /// Asks all members at once, so that a silent one holds nothing up.
     async fn find_leader(&self) -> Option<usize> {
-        for member in 0..self.description.endpoints.len() {
-            let Ok((own, leader)) = self.own_and_leader(member).await else {
-                continue;
-            };
-            if leader != 0 && own == leader {
-                return Some(member);
-            }
-        }
-        None
+        let claim = |member| async move {
+            let (own, leader) = self.own_and_leader(member).await?;
+            ensure!(leader != 0 && own == leader, "it does not lead");
+            Ok(member)
+        };
+        let claims = (0..self.description.endpoints.len()).map(|member| claim(member).boxed());
+        select_ok(claims).await.ok().map(|(member, _)| member)
+    }
+
+    /// The index of the endpoint that a single client uses.
+    pub(crate) async fn first_contact(&self) -> usize {
+        let leader = self.find_leader().await.unwrap_or(0);
+        (leader + usize::from(self.prefers_follower)) % self.description.endpoints.len()
     }
 
     /// The IDs of a member and of the leader that it knows, or 0.
@@ -244,8 +270,7 @@ impl Server {
 
     /// For each connection, all endpoints in the order in which it tries them.
     async fn routes(&self, count: u32) -> impl Iterator<Item = Vec<String>> {
-        let leader = self.find_leader().await.unwrap_or(0);
-        let first = leader + usize::from(self.prefers_follower);
+        let first = self.first_contact().await;
         let endpoints = &self.description.endpoints;
         let route = |first| {
             endpoints

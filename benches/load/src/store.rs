@@ -2,15 +2,19 @@
 //! server.
 //!
 //! This file has the command line, and finds or starts the servers. [`rounds`] runs the loads, and
-//! [`overview`] the few that answer "how fast is my cluster?". CPU time, bytes written and memory
-//! are measured only for servers that the benchmark starts itself.
+//! [`overview`] the few that answer "how fast is my cluster?", and [`sweep`] one at rising rates.
+//! CPU time, bytes written and memory are measured only for servers that the benchmark starts.
 
+mod attendance;
 mod bottleneck;
+mod consent;
+mod evidence;
 mod overview;
 mod results;
 mod rounds;
+mod sweep;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -42,7 +46,7 @@ pub(crate) struct Arguments {
     #[command(flatten)]
     store: Choice,
     /// Comma-separated client URLs of a second server to compare with the first.
-    #[arg(long, value_name = "URLS", conflicts_with = "etcd_bin")]
+    #[arg(long, value_name = "URLS", conflicts_with = "etcd_bin", value_parser = urls)]
     vs: Option<String>,
     /// Start three members of Kontiki and three of this etcd program on this machine, and compare
     /// them.
@@ -65,25 +69,34 @@ pub(crate) struct Arguments {
     /// Leave the keys of the loads on the server, below bench/.
     #[arg(long, conflicts_with_all = ["start", "etcd_bin"])]
     keep_keys: bool,
-    /// Pairs of runs per comparison.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
-    pairs: u32,
+    /// Do not ask before loading a cluster that no flag names. Only a terminal is asked.
+    #[arg(short, long)]
+    yes: bool,
+    /// Pairs of runs per comparison [default: 5; in the sweep 1, or 3 with --baseline].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    pairs: Option<u32>,
     /// Runs of each load on a single server [default: 1; 3 in the overview and with --baseline].
     #[arg(long, conflicts_with_all = ["vs", "etcd_bin"], value_parser = clap::value_parser!(u32).range(1..))]
     runs: Option<u32>,
-    /// Measured time of each run [default: 5s; 1200ms in the overview].
+    /// Measured time of each run [default: 5s; 1200ms in the overview; 3s in the sweep].
     #[arg(long, value_parser = duration::parse)]
     duration: Option<Duration>,
-    /// Warm-up time of each run, which is not measured [default: 1s; 200ms in the overview].
+    /// Warm-up time of each run, which is not measured [default: 1s; 200ms in the overview;
+    /// 500ms in the sweep].
     #[arg(long, value_parser = duration::parse)]
     warm_up: Option<Duration>,
     /// Number of concurrent clients, instead of each load's default.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     clients: Option<u32>,
     /// Open loop: start this many operations per second regardless of responses, and measure
-    /// latency from when each was due.
-    #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..))]
-    rate: Option<u32>,
+    /// latency from when each was due. The load `sweep` takes several, such as 500,1000,2000
+    /// [default there: doubling from 250 until the server gives out].
+    #[arg(long, value_name = "PER_SECOND", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Vec<u32>,
+    /// The p99 of writes and of events for which the load `sweep` finds the highest rate [default:
+    /// 50ms].
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    max_p99: Option<Duration>,
     /// Number of leader failures per kind of fault.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     trials: u32,
@@ -108,7 +121,11 @@ pub(crate) fn run(arguments: &Arguments, program: Program) -> Result<()> {
     // Fail before the first load rather than in the middle.
     let loads = arguments.loads()?;
     let report = Report::begin(&arguments.reporting, "store", program.version)?;
-    report.expect_figures(&results::possible_figures(&loads, arguments.clients))?;
+    report.expect_figures(&results::possible_figures(
+        &loads,
+        arguments.clients,
+        &arguments.rate,
+    ))?;
 
     let rounds = Rounds {
         arguments,
@@ -124,7 +141,25 @@ pub(crate) fn run(arguments: &Arguments, program: Program) -> Result<()> {
     })
 }
 
+/// Refuses the path of a program, which is easily passed to the wrong one of two flags.
+fn urls(text: &str) -> Result<String> {
+    ensure!(
+        text.contains(':') && !Path::new(text).is_file(),
+        "it takes URLs, such as http://127.0.0.1:2379; to start a program, pass its path to --etcd-bin"
+    );
+    Ok(text.to_owned())
+}
+
 impl Arguments {
+    fn names_store(&self) -> bool {
+        let Choice {
+            endpoints,
+            data_dir,
+            cluster,
+        } = &self.store;
+        endpoints.is_some() || data_dir.is_some() || cluster.is_some()
+    }
+
     fn starts_servers(&self) -> bool {
         self.start || self.etcd_bin.is_some()
     }
@@ -166,8 +201,19 @@ impl Arguments {
 
         loads.faults().try_for_each(possible)?;
         ensure!(
-            !loads.has_overview() || (self.clients.is_none() && self.rate.is_none()),
+            !loads.has_overview() || (self.clients.is_none() && self.rate.is_empty()),
             "the overview has its own clients and rates: for --clients or --rate, name a load, such as `put`"
+        );
+
+        let sweeps = loads.iter().filter(|load| load.kind == Kind::Sweep).count();
+        ensure!(sweeps <= 1, "name the load `sweep` only once");
+        ensure!(
+            sweeps == 1 || self.max_p99.is_none(),
+            "--max-p99 is for the load `sweep`; for other loads, use --threshold '*/p99<10ms'"
+        );
+        ensure!(
+            self.rate.len() <= 1 || sweeps == loads.iter().count(),
+            "only the load `sweep` takes several rates; write a single rate without commas"
         );
         Ok(loads)
     }
@@ -202,7 +248,12 @@ impl Arguments {
 
     async fn start(&self, isolation: Isolation) -> Result<Servers> {
         let dir = self.dir.as_deref();
-        Servers::start(isolation, dir, self.etcd_bin.as_deref(), self.round_trip).await
+        let mut servers =
+            Servers::start(isolation, dir, self.etcd_bin.as_deref(), self.round_trip).await?;
+        for which in 0..servers.len() {
+            servers.get_mut(which).call_roll().await?;
+        }
+        Ok(servers)
     }
 }
 
@@ -224,11 +275,15 @@ async fn measure_started(rounds: Rounds<'_>) -> Result<()> {
 /// after a signal; a second signal ends the clean-up.
 async fn measure_running(rounds: Rounds<'_>, store: &Store, signals: &mut Signals) -> Result<()> {
     let arguments = rounds.arguments;
-    let mut servers = vec![signals.interrupt(Server::at("A", store)).await?];
+    if !arguments.yes && !arguments.names_store() {
+        signals.interrupt(consent::ask(store)).await?;
+    }
+
+    let mut servers = vec![signals.interrupt(Server::serving_at("A", store)).await?];
     if let Some(vs) = &arguments.vs {
         let second = Store::at(vs, &arguments.access, Source::Flag);
         signals.interrupt(second.check()).await?;
-        servers.push(signals.interrupt(Server::at("B", &second)).await?);
+        servers.push(signals.interrupt(Server::serving_at("B", &second)).await?);
     }
     let mut servers = Servers::running(servers);
 
@@ -244,7 +299,7 @@ async fn measure_running(rounds: Rounds<'_>, store: &Store, signals: &mut Signal
             if let Err(error) = signals.interrupt(cleaning).await {
                 eprintln!(
                     "warning: cannot remove the keys below bench/ from {}: {error:#}",
-                    server.name()
+                    server.description()
                 );
             }
         }

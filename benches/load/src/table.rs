@@ -6,7 +6,8 @@ use kontiki_output::{Style, print_styled};
 
 use crate::compare::{Comparison, Verdict, median};
 use crate::failover::Trial;
-use crate::measure::Sample;
+use crate::measure::{self, Sample};
+use crate::report::figures::{FEW_SAMPLES_NOTE, marked};
 use crate::servers::Description;
 use crate::units::{quantity, time};
 
@@ -59,10 +60,17 @@ pub(crate) fn print(samples: &[Sample], comparison: Option<&Comparison>) {
         None => samples.iter().for_each(print_alone),
     }
 
-    samples
-        .iter()
-        .filter_map(Sample::trouble)
-        .for_each(|trouble| println!("  {trouble}"));
+    // A comparison says so in its verdicts.
+    let is_marked = |run: &Sample| run.has_too_few_samples_for("p99.9");
+    if comparison.is_none() && samples.iter().any(is_marked) {
+        println!("  {FEW_SAMPLES_NOTE}");
+    }
+
+    let runs: Vec<&Sample> = samples.iter().collect();
+    for trouble in measure::troubles(&runs) {
+        println!("  {trouble}");
+    }
+
     let probes: Vec<f64> = samples
         .iter()
         .filter_map(|run| run.fdatasync_us)
@@ -76,15 +84,18 @@ pub(crate) fn print(samples: &[Sample], comparison: Option<&Comparison>) {
 fn print_alone(run: &Sample) {
     let latency = run.latency_us;
     let all = [
-        latency.p50,
-        latency.p90,
-        latency.p99,
-        latency.p999,
-        latency.max,
+        ("p50", latency.p50),
+        ("p90", latency.p90),
+        ("p99", latency.p99),
+        ("p99.9", latency.p999),
+        ("max", latency.max),
     ];
-    let [p50, p90, p99, p999, max] = all.map(|micros| time(micros as f64));
+    let latencies = all.map(|(name, micros)| {
+        let text = format!("{name} {}", time(micros as f64));
+        marked(text, run.has_too_few_samples_for(name))
+    });
     let rate = quantity(run.per_second, "/s");
-    println!("  {rate}   p50 {p50}   p90 {p90}   p99 {p99}   p99.9 {p999}   max {max}");
+    println!("  {rate}   {}", latencies.join("   "));
 
     if let Some(cost) = run.cost {
         println!(

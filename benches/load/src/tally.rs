@@ -8,6 +8,11 @@ use tonic::Status;
 use crate::clock::Clock;
 use crate::measure::{histogram, micros};
 
+/// Timers tick every millisecond, and the wait for a tick is rounded up to another.
+pub(crate) const TIMER_SLACK: Duration = Duration::from_millis(2);
+/// An open loop that is behind sends nothing later than this after the end of its window.
+const OVERTIME_MAX: Duration = Duration::from_secs(1);
+
 /// Parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
@@ -47,6 +52,10 @@ impl Window {
     pub(crate) fn counts(&self, at: Instant) -> bool {
         at >= self.from && at < self.until
     }
+
+    pub(crate) fn is_overtime_over(&self, now: Instant) -> bool {
+        now >= self.until + OVERTIME_MAX
+    }
 }
 
 /// Results within the window.
@@ -61,6 +70,10 @@ pub(crate) struct Tally {
     failing_since: Option<Instant>,
     /// The time in which these operations ran.
     pub span: Option<(Instant, Instant)>,
+    /// Operations of an open loop that fell due, but were given up at the end of its overtime.
+    pub unsent: u64,
+    /// When the last operation was sent. An open loop that is behind sends after its window.
+    pub last_sent: Option<Instant>,
 }
 
 impl Default for Tally {
@@ -73,6 +86,8 @@ impl Default for Tally {
             gap: Duration::ZERO,
             failing_since: None,
             span: None,
+            unsent: 0,
+            last_sent: None,
         }
     }
 }
@@ -120,6 +135,13 @@ impl Tally {
             .max(failing_since.map_or(Duration::ZERO, |since| until - since));
     }
 
+    /// Counts an operation that is given up. It has waited until `now`, and the percentiles would
+    /// flatter the server without that time.
+    pub(crate) fn count_unsent(&mut self, due: Instant, now: Instant) {
+        self.unsent += 1;
+        self.latency.saturating_record(micros(now - due));
+    }
+
     pub(crate) fn add(&mut self, other: &Self) {
         self.latency
             .add(&other.latency)
@@ -130,6 +152,8 @@ impl Tally {
 
     pub(crate) fn add_failures(&mut self, other: &Self) {
         self.errors += other.errors;
+        self.unsent += other.unsent;
+        self.last_sent = self.last_sent.max(other.last_sent);
         self.gap = self.gap.max(other.gap);
         if self.error.is_none() {
             self.error.clone_from(&other.error);
@@ -139,6 +163,9 @@ impl Tally {
 
 /// One operation of a client.
 pub(crate) trait Operate: Send + 'static {
+    /// Learns the time from which the next operation is measured.
+    fn expect(&mut self, _start: Instant) {}
+
     fn operate(&mut self) -> impl Future<Output = Result<(), Status>> + Send;
 }
 
@@ -158,8 +185,7 @@ impl Pace {
     }
 
     /// Waits until the next operation is due, and returns the time from which to measure it: its
-    /// due time if slow responses have delayed the client, else now, so that late timers are not
-    /// charged to the server.
+    /// due time, or up to [`TIMER_SLACK`] later if the client has waited for a timer.
     pub(crate) async fn due(&mut self, clock: &impl Clock) -> Instant {
         let due = self.next;
         self.next += self.every;
@@ -168,7 +194,7 @@ impl Pace {
         }
 
         clock.sleep_until(due).await;
-        clock.now()
+        clock.now().min(due + TIMER_SLACK)
     }
 }
 

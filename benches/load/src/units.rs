@@ -67,14 +67,29 @@ pub(crate) fn convert(value: f64, from: &str, to: &str) -> Option<f64> {
         return None;
     }
 
-    let from = if from == "us" { "µs" } else { from };
+    // The Greek letter looks like the micro sign.
+    let from = if ["us", "\u{3bc}s"].contains(&from) {
+        "µs"
+    } else {
+        from
+    };
     match (Unit::named(from), Unit::named(to)) {
         (Some(old), Some(new)) if old.dimension == new.dimension => {
             Some(value * (old.factor / new.factor))
         }
-        (None, None) if to.starts_with(from) => Some(value),
+        (None, None) if to.replace(' ', "").starts_with(from) => Some(value),
         _ => None,
     }
+}
+
+/// Whether all commas of a number stand where [`quantity`] would print them.
+pub(crate) fn has_only_thousands_commas(number: &str) -> bool {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let is_grouped = || {
+        let value = whole.replace(',', "").parse();
+        value.is_ok_and(|value| grouped(value) == whole)
+    };
+    !fraction.contains(',') && (!whole.contains(',') || is_grouped())
 }
 
 /// Splits a unit such as `B/op` before its slash.
@@ -118,7 +133,7 @@ fn number(value: f64) -> String {
 }
 
 /// Formats a whole number with commas between its thousands.
-fn grouped(whole: f64) -> String {
+pub(crate) fn grouped(whole: f64) -> String {
     let mut digits = format!("{whole:.0}");
     let first = usize::from(whole < 0.0) + 1;
     for place in (first..digits.len().saturating_sub(2)).rev().step_by(3) {

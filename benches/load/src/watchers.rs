@@ -19,6 +19,7 @@ use tonic::Status;
 use crate::clock::RealClock;
 use crate::connection::{Connection, OUTAGE_MAX, RESPONSE_TIMEOUT, RETRY_PAUSE, closed, persist};
 use crate::operations::{Keys, get, key, put};
+use crate::quota::Space;
 use crate::responses;
 use crate::servers::Server;
 use crate::tally::{Operate, Pace, Plan, Tally, Window};
@@ -30,7 +31,12 @@ const WATCHERS_PER_STREAM: u32 = 100;
 /// the history does not match.
 const HISTORY_PER_WATCHER: u32 = 100;
 
-pub(crate) async fn make_history(server: &Server, keys: Keys, watchers: u32) -> Result<()> {
+pub(crate) async fn make_history(
+    server: &Server,
+    keys: Keys,
+    watchers: u32,
+    space: &Space,
+) -> Result<()> {
     let connections = server.connect(16).await?;
     let value = keys.value();
     let writers = connections
@@ -40,6 +46,7 @@ pub(crate) async fn make_history(server: &Server, keys: Keys, watchers: u32) -> 
             let value = value.clone();
             async move {
                 for number in (writer..watchers * HISTORY_PER_WATCHER).step_by(16) {
+                    let _claim = space.claim(1, value.len())?;
                     let put = put(key("resumed", number % watchers), &value);
                     persist(|| async { KvClient::new(to.clone()).put(put.clone()).await }).await?;
                 }
@@ -53,7 +60,7 @@ pub(crate) async fn make_history(server: &Server, keys: Keys, watchers: u32) -> 
 }
 
 /// The store's revision, and that of the key's last change.
-async fn revisions(to: &Connection, key: &Bytes) -> Result<(i64, i64), Status> {
+pub(crate) async fn revisions(to: &Connection, key: &Bytes) -> Result<(i64, i64), Status> {
     let found = persist(|| async { KvClient::new(to.clone()).range(get(key.clone())).await })
         .await?
         .into_inner();
@@ -70,13 +77,14 @@ fn decode(event: &[u8]) -> Result<mvccpb::KeyValue, Status> {
         .unwrap_or_default())
 }
 
-/// Encodes the time at which a put was due as its value: microseconds since the run began.
-fn stamp(window: &Window, at: Instant) -> u64 {
+/// Encodes the time at which a put was due as the start of its value: microseconds since the run began.
+pub(crate) fn stamp(window: &Window, at: Instant) -> u64 {
     at.duration_since(window.begin).as_micros() as u64
 }
 
 fn stamped(window: &Window, value: &[u8]) -> Option<Instant> {
-    Some(window.begin + Duration::from_micros(u64::from_le_bytes(value.try_into().ok()?)))
+    let since_begin = Duration::from_micros(u64::from_le_bytes(*value.first_chunk()?));
+    window.begin.checked_add(since_begin)
 }
 
 /// Measures the time from a put to its event at every watcher. One client writes, in an open loop,
@@ -85,6 +93,7 @@ pub(crate) async fn watch_latency(
     watchers: Vec<PinnedConnection>,
     writer: Connection,
     plan: &Plan,
+    space: &Space,
 ) -> Result<Tally> {
     let watched = key("watched", 0);
     let (revision, _) = revisions(&writer, &watched).await?;
@@ -114,6 +123,16 @@ pub(crate) async fn watch_latency(
         if due >= window.until {
             break;
         }
+        let now = Instant::now();
+        if window.is_overtime_over(now) {
+            if window.counts(due) {
+                puts.count_unsent(due, now);
+            }
+            continue;
+        }
+        puts.last_sent = Some(now);
+
+        let _claim = space.claim(1, size_of::<u64>())?;
         let stamp = stamp(&window, due);
         if pace.is_none() {
             outstanding.expect(stamp, watchers);
@@ -147,6 +166,11 @@ pub(crate) async fn watch_latency(
         .iter()
         .for_each(|tally| all.add(tally));
     Ok(all)
+}
+
+/// Measures the time from each stamped put to its event, until one is stamped with the window's end.
+pub(crate) async fn time_events(stream: WatchStream, window: Window) -> Tally {
+    note_events(stream, window, Arc::default()).await
 }
 
 fn stamp_value(stamp: u64) -> Bytes {
@@ -311,6 +335,7 @@ pub(crate) async fn fan_out(
     connections: &[PinnedConnection],
     writer: Connection,
     plan: &Plan,
+    space: &Space,
 ) -> Result<Tally> {
     let watched = key("fan-out", 0);
     let value = Keys {
@@ -323,6 +348,7 @@ pub(crate) async fn fan_out(
     let window = Window::starting_now(plan);
     let mut tally = Tally::over((window.from, window.until));
     while Instant::now() < window.until {
+        let _claim = space.claim(1, value.len())?;
         let start = Instant::now();
         counted.outstanding.expect(UNSTAMPED, watchers as usize);
         let outcome = match client.put(put(watched.clone(), &value)).await {

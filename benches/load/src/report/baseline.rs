@@ -8,13 +8,13 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::RESULTS_FILE;
 use super::figures::{Better, Figure, Figures};
 use super::origin::Origin;
+use super::{RESULTS_FILE, RUNS_FOR_NOISE};
+use crate::compare::NOISE_MIN;
+use crate::servers::{Description, Layout};
 use crate::units;
 
-/// Runs that follow each other agree better than runs of different hours do.
-const NOISE_MIN: f64 = 0.2;
 /// The range of three runs is only a 75 % interval. Without this factor, a tenth of the figures of
 /// an unchanged program would count as changed.
 const NOISE_FACTOR: f64 = 2.0;
@@ -24,6 +24,15 @@ pub(super) struct Baseline {
     #[serde(flatten)]
     origin: Origin,
     figures: Vec<Figure>,
+    #[serde(default)]
+    servers: Vec<SavedServer>,
+    #[serde(default)]
+    warnings: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct SavedServer {
+    layout: Option<Layout>,
 }
 
 #[derive(Debug, Serialize)]
@@ -40,7 +49,12 @@ pub(super) struct Change {
 pub(super) enum Verdict {
     Better,
     Worse,
+    /// The difference is small.
     WithinNoise,
+    /// The difference is large, but so is the noise.
+    TooNoisy,
+    /// The figure is a percentile, and one of the runs had too few samples for it.
+    TooFewSamples,
     /// Neither run has repeated the figure.
     NoiseUnknown,
 }
@@ -95,6 +109,58 @@ impl Baseline {
         };
         figures.iter().filter_map(change).collect()
     }
+
+    /// Says why the `changes` may mislead. They are those of a run on `server`.
+    pub(super) fn notes(
+        &self,
+        own: &Origin,
+        server: Option<&Description>,
+        changes: &[Change],
+    ) -> Vec<String> {
+        let mut notes = Vec::new();
+        if changes.is_empty() {
+            notes.push("The baseline has none of these figures.".to_owned());
+        }
+        if !self.origin.machine.is_like(&own.machine) {
+            let machine = &self.origin.machine;
+            notes.push(format!("The baseline is of another machine: {machine}."));
+        }
+        if self.origin.optimised != own.optimised {
+            notes.push("Only one of the two programs is optimised.".to_owned());
+        }
+
+        notes.extend(self.note_on_settings(own));
+        let before = self.servers.first().and_then(|saved| saved.layout);
+        if let Some((before, now)) = before.zip(server.and_then(|server| server.layout))
+            && before != now
+        {
+            notes.push(format!(
+                "The servers differ: the baseline had {before}, and this run has {now}."
+            ));
+        }
+
+        for warning in &self.warnings {
+            notes.push(format!("The baseline came with a warning: {warning}."));
+        }
+        if changes.iter().any(Change::has_unknown_noise) {
+            notes.push(format!(
+                "It takes {RUNS_FOR_NOISE} runs of a figure to know its noise."
+            ));
+        }
+        notes
+    }
+
+    fn note_on_settings(&self, own: &Origin) -> Option<String> {
+        let Some(before) = &self.origin.settings else {
+            let command = &self.origin.command;
+            return Some(format!(
+                "The baseline does not record its settings. Its command was: {command}"
+            ));
+        };
+
+        let changes = own.settings.as_ref()?.changes_since(before);
+        (!changes.is_empty()).then(|| format!("The settings differ: {}.", changes.join("; ")))
+    }
 }
 
 impl Change {
@@ -108,7 +174,7 @@ impl Change {
         }
     }
 
-    pub(super) fn has_unknown_noise(&self) -> bool {
+    fn has_unknown_noise(&self) -> bool {
         self.verdict == Verdict::NoiseUnknown
     }
 
@@ -119,6 +185,8 @@ impl Change {
             Verdict::Better => "better",
             Verdict::Worse => "worse",
             Verdict::WithinNoise => "within the noise",
+            Verdict::TooNoisy => "too noisy to tell",
+            Verdict::TooFewSamples => "too few samples to tell",
             Verdict::NoiseUnknown => "noise unknown",
         };
 
@@ -137,6 +205,10 @@ impl Change {
 }
 
 fn verdict(before: &Figure, now: &Figure) -> Verdict {
+    if before.too_few_samples || now.too_few_samples {
+        return Verdict::TooFewSamples;
+    }
+
     let difference = (now.value - before.value).abs();
     if difference <= NOISE_MIN * before.value {
         return Verdict::WithinNoise;
@@ -145,7 +217,7 @@ fn verdict(before: &Figure, now: &Figure) -> Verdict {
     // A change from or to zero, such as the first error, counts even without a measured noise.
     let involves_zero = before.value == 0.0 || now.value == 0.0;
     match joint_noise(before, now) {
-        Some(noise) if difference <= NOISE_FACTOR * noise => return Verdict::WithinNoise,
+        Some(noise) if difference <= NOISE_FACTOR * noise => return Verdict::TooNoisy,
         None if !involves_zero => return Verdict::NoiseUnknown,
         Some(_) | None => {}
     }
@@ -183,9 +255,9 @@ mod tests {
             (steady, &[149.0, 150.0, 151.0][..], Verdict::Worse),
             (steady, &[49.0, 50.0, 51.0], Verdict::Better),
             (steady, &[105.0, 106.0, 107.0], Verdict::WithinNoise),
-            (steady, &[90.0, 150.0, 220.0], Verdict::WithinNoise),
+            (steady, &[90.0, 150.0, 220.0], Verdict::TooNoisy),
             (&[100.0], &[149.0, 150.0, 151.0], Verdict::Worse),
-            (&[100.0], &[110.0, 150.0, 190.0], Verdict::WithinNoise),
+            (&[100.0], &[110.0, 150.0, 190.0], Verdict::TooNoisy),
             (&[100.0], &[150.0], Verdict::NoiseUnknown),
             (&[0.0], &[1.0], Verdict::Worse),
         ] {

@@ -6,6 +6,9 @@ use crate::compare::{interval, median};
 use crate::report::RUNS_FOR_NOISE;
 use crate::units;
 
+/// Explains the mark on a percentile with too few samples.
+pub(crate) const FEW_SAMPLES_NOTE: &str = "* From too few samples: p90 needs 30, p99 300, and p99.9 3,000. A longer --duration gives more.";
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Figure {
     /// The name is `SUBJECT/MEASURE`, such as `put:1/p99`.
@@ -18,6 +21,9 @@ pub(crate) struct Figure {
     pub better: Better,
     /// There is a value for each run or trial.
     pub values: Vec<f64>,
+    /// Whether this is a percentile for which a run had too few samples.
+    #[serde(default)]
+    pub too_few_samples: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,7 +111,16 @@ impl Figures {
                 unit: measure.unit.to_owned(),
                 better: measure.better,
                 values: vec![value],
+                too_few_samples: false,
             }),
+        }
+    }
+
+    /// Notes that a value of this percentile comes from too few samples.
+    pub(crate) fn mark_few_samples(&mut self, server: &str, subject: &str, measure: Measure) {
+        let name = measure.name_for(subject);
+        for figure in &mut self.0 {
+            figure.too_few_samples |= figure.name == name && figure.server == server;
         }
     }
 
@@ -145,6 +160,11 @@ impl Figure {
         units::exact_or_quantity(self.value, &self.unit)
     }
 
+    /// Returns the text with the mark that [`FEW_SAMPLES_NOTE`] explains, if it applies.
+    pub(crate) fn marked_text(&self) -> String {
+        marked(self.text(), self.too_few_samples)
+    }
+
     /// Returns half the width of the median's confidence interval, as a share of the median, or
     /// `None` if there are too few values.
     pub(crate) fn noise(&self) -> Option<f64> {
@@ -160,6 +180,15 @@ impl Figure {
     pub(crate) fn noise_text(&self) -> String {
         let text = |noise: f64| format!("±{:.0} %", noise * 100.0);
         self.noise().map(text).unwrap_or_default()
+    }
+}
+
+/// Adds the mark that [`FEW_SAMPLES_NOTE`] explains.
+pub(crate) fn marked(text: String, has_too_few_samples: bool) -> String {
+    if has_too_few_samples {
+        text + "*"
+    } else {
+        text
     }
 }
 

@@ -6,6 +6,8 @@ use kontiki_output::REDACTED;
 use serde::{Deserialize, Serialize};
 
 use super::IS_OPTIMISED;
+use super::other_work::OtherWork;
+use super::settings::Settings;
 use crate::units;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -20,6 +22,9 @@ pub(super) struct Origin {
     /// Whether that program, and with it every member that it starts, is a release build.
     pub optimised: bool,
     pub machine: Machine,
+    /// Older results have neither of these two.
+    pub other_work: Option<OtherWork>,
+    pub settings: Option<Settings>,
 }
 
 /// The machine of the clients, and of the servers that the benchmark starts.
@@ -44,6 +49,8 @@ impl Origin {
             program: version.to_owned(),
             optimised: IS_OPTIMISED,
             machine: Machine::this(),
+            other_work: None,
+            settings: Settings::of(std::env::args_os().skip_while(|word| word != "bench")),
         }
     }
 

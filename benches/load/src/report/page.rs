@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::baseline::Verdict;
-use super::figures::Figure;
+use super::figures::{FEW_SAMPLES_NOTE, Figure};
 use super::{Comparison, NOT_OPTIMISED, Summary};
 use crate::servers::Description;
 
@@ -15,7 +15,7 @@ dl{display:grid;grid-template-columns:max-content 1fr;gap:.1rem 1.2rem}dt{color:
 table{border-collapse:collapse;margin:.5rem 0}td,th{padding:.15rem .7rem;text-align:right;white-space:nowrap}
 td{vertical-align:top}td small{display:block;line-height:1}
 th{color:#555;font-weight:600}td:first-child,th:first-child,td.words{text-align:left}
-.better{color:#17713a}.worse{color:#b3261e}.not-shown,.note{color:#666}
+.better{color:#17713a}.worse{color:#b3261e}.warning{color:#8a5300}.not-shown,.note{color:#666}
 svg{max-width:100%;height:auto}svg text{font-size:11px;fill:#555}.grid{stroke:#e5e5e5}
 ";
 
@@ -55,13 +55,16 @@ pub(super) fn html(summary: &Summary, sections: &str) -> String {
     for failure in summary.failures {
         page += &paragraph("worse", &format!("Failed: {failure}"));
     }
+    for warning in &summary.warnings {
+        page += &paragraph("warning", &format!("Warning: {warning}"));
+    }
     page += &origin(summary);
 
     if !summary.thresholds.is_empty() {
         page += &section("Thresholds", &thresholds(summary));
     }
     if let Some(baseline) = &summary.baseline {
-        page += &section("Baseline", &changes(baseline, summary));
+        page += &section("Baseline", &changes(baseline));
     }
     page += &section("Figures", &figures(summary.figures));
     page + sections + "</body></html>\n"
@@ -83,6 +86,9 @@ fn term(name: &str, description: &str) -> String {
 
 fn server(server: &Description) -> String {
     let mut html = escaped(&server.to_string());
+    if let Some(layout) = server.layout {
+        let _ = write!(html, "; {layout}");
+    }
     if let Some(fault) = server.only_for {
         let _ = write!(html, ", for {fault}");
     }
@@ -109,7 +115,7 @@ fn thresholds(summary: &Summary) -> String {
     html
 }
 
-fn changes(baseline: &Comparison, summary: &Summary) -> String {
+fn changes(baseline: &Comparison) -> String {
     let mut html = paragraph(
         "note",
         &format!(
@@ -118,8 +124,8 @@ fn changes(baseline: &Comparison, summary: &Summary) -> String {
             baseline.origin.started
         ),
     );
-    for note in baseline.notes(summary.origin) {
-        html += &paragraph("note", &note);
+    for note in &baseline.notes {
+        html += &paragraph("warning", note);
     }
 
     html += "<table><tr><th></th><th>before</th><th>now</th><th>change</th><th></th></tr>";
@@ -127,7 +133,10 @@ fn changes(baseline: &Comparison, summary: &Summary) -> String {
         let class = match change.verdict {
             Verdict::Better => "better",
             Verdict::Worse => "worse",
-            Verdict::WithinNoise | Verdict::NoiseUnknown => "not-shown",
+            Verdict::WithinNoise
+            | Verdict::TooNoisy
+            | Verdict::TooFewSamples
+            | Verdict::NoiseUnknown => "not-shown",
         };
         let [name, before, now, percent, verdict] = change.cells().map(|cell| escaped(&cell));
         let _ = writeln!(
@@ -165,6 +174,10 @@ fn figures(all: &[Figure]) -> String {
         }
         html += "</table>\n";
     }
+
+    if all.iter().any(|figure| figure.too_few_samples) {
+        html += &paragraph("note", FEW_SAMPLES_NOTE);
+    }
     html + &paragraph(
         "note",
         "Medians of the runs. A threshold names a figure as ROW/COLUMN.",
@@ -179,7 +192,7 @@ fn cell(figure: &Figure) -> String {
     };
     format!(
         "<td>{} <small class=\"note\">{noise}</small></td>",
-        escaped(&figure.text())
+        escaped(&figure.marked_text())
     )
 }
 

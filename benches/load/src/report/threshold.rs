@@ -53,6 +53,11 @@ impl FromStr for Threshold {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
+        ensure!(
+            text.matches(['<', '>']).count() <= 1,
+            "this is more than one limit: repeat --threshold for each"
+        );
+
         let relations = [
             ("<=", Relation::AtMost),
             (">=", Relation::AtLeast),
@@ -69,22 +74,28 @@ impl FromStr for Threshold {
             text: text.trim().to_owned(),
             pattern: pattern.trim().to_lowercase(),
             relation,
-            limit: Limit::parse(limit).context(FORM)?,
+            limit: Limit::parse(limit)?,
         })
     }
 }
 
 impl Limit {
-    /// Parses a number with its unit, `baseline`, or `NUMBER*baseline`.
-    fn parse(text: &str) -> Option<Self> {
-        let text = text.replace(' ', "");
+    /// Parses a number with its unit, as the benchmark prints it, `baseline`, or `NUMBER*baseline`.
+    fn parse(text: &str) -> Result<Self> {
+        let text = text.replace(char::is_whitespace, "");
         if text == "baseline" {
-            return Some(Self::Relative { factor: 1.0 });
+            return Ok(Self::Relative { factor: 1.0 });
         }
 
-        let unit = text.trim_start_matches(|digit: char| digit.is_ascii_digit() || digit == '.');
-        let number = text[..text.len() - unit.len()].parse().ok()?;
-        Some(match unit {
+        let unit = text.trim_start_matches(|it: char| it.is_ascii_digit() || ".,".contains(it));
+        let digits = &text[..text.len() - unit.len()];
+        ensure!(
+            units::has_only_thousands_commas(digits),
+            "a comma in {digits} does not separate thousands: write a fraction with a point"
+        );
+
+        let number = digits.replace(',', "").parse().ok().context(FORM)?;
+        Ok(match unit {
             "*baseline" => Self::Relative { factor: number },
             unit => Self::Absolute {
                 number,
@@ -129,10 +140,7 @@ impl Threshold {
             finding,
         };
         let judge = |figure: &Figure| match self.limit(figure, baseline) {
-            Ok(limit) => check(
-                self.relation.holds(figure.value, limit),
-                format!("{} is {}", figure.name, figure.text()),
-            ),
+            Ok(limit) => check(self.relation.holds(figure.value, limit), finding(figure)),
             Err(error) => check(false, error.to_string()),
         };
 
@@ -160,11 +168,21 @@ impl Threshold {
     }
 }
 
+fn finding(figure: &Figure) -> String {
+    let doubt = if figure.too_few_samples {
+        ", from too few samples"
+    } else {
+        ""
+    };
+    format!("{} is {}{doubt}", figure.name, figure.text())
+}
+
 /// Converts a limit from the unit in which it is `written` to the `unit` of the figure `name`.
 fn convert(number: f64, written: &str, name: &str, unit: &str) -> Result<f64> {
     units::convert(number, written, unit).ok_or_else(|| match unit {
         "" => anyhow!("{name} is a count, so its limit has no unit"),
-        _ => anyhow!("the limit of {name} needs a unit like {unit}"),
+        _ if written.is_empty() => anyhow!("the limit of {name} needs a unit like {unit}"),
+        _ => anyhow!("{name} is measured in a unit like {unit}, not in {written:?}"),
     })
 }
 
@@ -233,6 +251,9 @@ mod tests {
             ("*/p99<1000us", &[false, true]),
             ("put:1/rate>500", &[false]),
             ("put:1/rate>=500/s", &[true]),
+            ("put:1/rate>1,000/s", &[false]),
+            ("put:1/p99<1,130.5\u{a0}ms", &[true]),
+            ("put:1/p99<3,999\u{3bc}s", &[false]),
             ("put:*/errors<=0", &[true]),
             ("put:1/p99<1.5*baseline", &[true]),
             ("put:1/p99<=baseline", &[false]),
@@ -247,12 +268,25 @@ mod tests {
         for (text, expected) in [
             ("put:1/p98<5ms", "no such figure, only [put:1/p99, "),
             ("put:1/p99<5", "needs a unit like µs"),
-            ("put:1/rate>1,000", "needs a unit like /s"),
+            ("put:1/rate>1ms", "a unit like /s, not in \"ms\""),
             ("put:1/errors<1ms", "is a count"),
             ("get:1/p99<2*baseline", "the baseline has no get:1/p99"),
         ] {
             let check = checked(text).remove(0);
             assert!(!check.passed && check.finding.contains(expected), "{check}");
+        }
+    }
+
+    #[test]
+    fn a_misplaced_comma_is_named() {
+        for (text, expected) in [
+            ("a<1,5ms", "a comma in 1,5 "),
+            ("a<0,500ms", "a comma in 0,500 "),
+            ("a<1.000,500ms", "a comma in 1.000,500 "),
+            ("a<1ms,b>=2", "more than one limit"),
+        ] {
+            let error = text.parse::<Threshold>().unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         }
     }
 

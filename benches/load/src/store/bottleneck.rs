@@ -1,16 +1,15 @@
 //! Names what writes most likely wait for: the disk's sync, the round trip, or the CPU.
 //!
-//! A write needs one round trip and one sync, and the members measure both. What is left of its
-//! latency is work, or waiting for a core to do it.
+//! A write needs one round trip and one sync, and the members measure both. CPU gets no more of the
+//! rest than the time for which they and the client ran. What is left after that is unexplained.
 
 use serde::Serialize;
 
+use crate::open_loop::CLIENT_CORES_MAX;
 use crate::units::time;
 
 /// Under load, a write waits for half of the sync that is under way, and then for its own.
 const SYNCS_UNDER_LOAD: f64 = 1.5;
-/// The load generator sends on one thread.
-const CLIENT_CORES_MAX: f64 = 0.85;
 
 /// What the overview has measured about writes. Times are medians.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -24,6 +23,11 @@ pub(super) struct Evidence {
     pub loaded_sync_us: Option<f64>,
     /// The round trips from the client to a member, and from there to a quorum.
     pub round_trip_us: f64,
+    /// The CPU time of a single client's write, in all members and in the client. Not all of it
+    /// delays the response.
+    pub cpu_us: f64,
+    /// The cores that the writes of many clients take in the members.
+    pub loaded_member_cores: f64,
     /// The busy share of this machine's cores under load, or `None` if the members are elsewhere.
     pub machine_busy: Option<f64>,
     /// The cores that the load generator takes under load.
@@ -36,6 +40,8 @@ pub(super) struct Evidence {
 pub(super) struct Bottleneck {
     latency: Cause,
     throughput: Cause,
+    /// The parts of a single client's write.
+    parts_us: Option<Parts>,
     #[serde(flatten)]
     evidence: Evidence,
 }
@@ -51,43 +57,78 @@ enum Cause {
 }
 
 /// The parts of a write's latency, in microseconds.
+#[derive(Clone, Copy, Debug, Serialize)]
 struct Parts {
     sync: f64,
     round_trip: f64,
     cpu: f64,
+    unexplained: f64,
 }
 
 impl Parts {
-    /// Divides the `whole` latency. The measured waits are estimates, and are cut to fit into it.
-    fn of(whole: f64, sync: f64, round_trip: f64) -> Self {
+    /// Divides the `whole` latency. The measured times are estimates, and are cut to fit into it.
+    fn of(whole: f64, sync: f64, round_trip: f64, cpu: f64) -> Self {
         let round_trip = round_trip.min(whole);
         let sync = sync.min(whole - round_trip);
+        let rest = whole - round_trip - sync;
+        let cpu = cpu.min(rest);
         Self {
             sync,
             round_trip,
-            cpu: whole - sync - round_trip,
+            cpu,
+            unexplained: rest - cpu,
         }
     }
 
     fn largest(&self) -> Cause {
-        if self.sync > self.round_trip.max(self.cpu) {
-            Cause::Sync
-        } else if self.round_trip > self.cpu {
-            Cause::RoundTrip
-        } else {
-            Cause::Cpu
-        }
+        let parts = [
+            (self.cpu, Cause::Cpu),
+            (self.sync, Cause::Sync),
+            (self.round_trip, Cause::RoundTrip),
+            (self.unexplained, Cause::Unknown),
+        ];
+        let largest = parts
+            .into_iter()
+            .max_by(|one, other| one.0.total_cmp(&other.0));
+        largest.map_or(Cause::Unknown, |(_, cause)| cause)
+    }
+
+    /// Leaves out the parts that nothing is left for: no write takes no CPU time.
+    fn text(&self) -> String {
+        let parts = [
+            (self.sync, "on the sync"),
+            (self.round_trip, "on the round trip"),
+            (self.cpu, "at most on CPU"),
+            (self.unexplained, "that the benchmark cannot explain"),
+        ];
+        let shown = parts.iter().filter(|(micros, _)| *micros >= 1.0);
+        let texts: Vec<String> = shown
+            .map(|(micros, what)| format!("{} {what}", time(*micros)))
+            .collect();
+        texts.join(", ")
     }
 }
 
 impl Evidence {
     fn parts(&self) -> Option<Parts> {
-        Some(Parts::of(self.write_us, self.sync_us?, self.round_trip_us))
+        Some(Parts::of(
+            self.write_us,
+            self.sync_us?,
+            self.round_trip_us,
+            self.cpu_us,
+        ))
     }
 
     fn loaded_parts(&self) -> Option<Parts> {
         let sync = SYNCS_UNDER_LOAD * self.loaded_sync_us?;
-        Some(Parts::of(self.loaded_write_us, sync, self.round_trip_us))
+        // A write also waits while the cores work on the other writes.
+        let cores = self.loaded_member_cores + self.client_cores.unwrap_or(0.0);
+        Some(Parts::of(
+            self.loaded_write_us,
+            sync,
+            self.round_trip_us,
+            cores * self.loaded_write_us,
+        ))
     }
 }
 
@@ -102,20 +143,18 @@ impl Bottleneck {
         Self {
             latency: largest(evidence.parts()),
             throughput,
+            parts_us: evidence.parts(),
             evidence,
         }
     }
 
     pub(super) fn lines(&self) -> Vec<String> {
         let evidence = &self.evidence;
-        let latency = match evidence.parts() {
+        let latency = match self.parts_us {
             Some(parts) => format!(
-                "Likely bottleneck of latency: {}. A write spends {} on the sync, {} on the round \
-                 trip, {} on CPU.",
+                "Likely bottleneck of latency: {}. A write spends {}.",
                 self.latency.name(),
-                time(parts.sync),
-                time(parts.round_trip),
-                time(parts.cpu)
+                parts.text()
             ),
             None => {
                 "The bottleneck is unknown: no endpoint serves the store's /metrics.".to_owned()
@@ -137,7 +176,10 @@ impl Bottleneck {
         let evidence = &self.evidence;
         let whole = time(evidence.loaded_write_us);
         Some(match (self.throughput, evidence.machine_busy) {
-            (Cause::Unknown, _) => return None,
+            (Cause::Unknown, _) => format!(
+                "Sync, round trip and CPU leave {} of a write's {whole} unexplained.",
+                time(evidence.loaded_parts()?.unexplained)
+            ),
             (Cause::LoadGenerator, _) => {
                 "It uses a whole core, so the cluster can do more.".to_owned()
             }
@@ -148,18 +190,15 @@ impl Bottleneck {
                 )
             }
             (Cause::RoundTrip, _) => "More clients would get more writes.".to_owned(),
-            (Cause::Cpu, Some(busy)) => {
-                format!(
-                    "This machine was {:.0} % busy, with the benchmark's clients.",
-                    busy * 100.0
-                )
-            }
-            (Cause::Cpu, None) => {
-                format!(
-                    "Sync and network leave {} of a write's {whole}.",
-                    time(evidence.loaded_parts()?.cpu)
-                )
-            }
+            (Cause::Cpu, Some(busy)) => format!(
+                "The writes took {:.1} cores in the members, and this machine was {:.0} % busy.",
+                evidence.loaded_member_cores,
+                busy * 100.0
+            ),
+            (Cause::Cpu, None) => format!(
+                "The writes took {:.1} cores in the members.",
+                evidence.loaded_member_cores
+            ),
         })
     }
 }
@@ -188,6 +227,8 @@ mod tests {
             sync_us: Some(sync * 1e3),
             loaded_sync_us: Some(sync * 1e3),
             round_trip_us: round_trip * 1e3,
+            cpu_us: 1000.0,
+            loaded_member_cores: 1.5,
             machine_busy: Some(0.97),
             client_cores: Some(0.3),
             is_in_memory: false,
@@ -212,6 +253,30 @@ mod tests {
         ] {
             assert_eq!(causes(seen), expected, "{seen:?}");
         }
+    }
+
+    #[test]
+    fn a_wait_that_nothing_explains_is_not_given_to_the_cpu() {
+        let seen = Evidence {
+            cpu_us: 1280.0,
+            loaded_member_cores: 0.1,
+            client_cores: Some(0.05),
+            ..evidence([128.0, 130.0], 0.3, 0.2)
+        };
+
+        assert_eq!(causes(seen), [Cause::Unknown; 2]);
+        let line = &Bottleneck::of(seen).lines()[0];
+        assert!(
+            line.ends_with("1.28 ms at most on CPU, 126 ms that the benchmark cannot explain."),
+            "{line}"
+        );
+    }
+
+    #[test]
+    fn a_part_that_nothing_is_left_for_is_not_printed() {
+        let line = &Bottleneck::of(evidence([9.0, 16.0], 9.5, 0.2)).lines()[0];
+
+        assert!(!line.contains("CPU"), "{line}");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::bottleneck::Bottleneck;
+use super::sweep::{self, Sweep};
 use crate::compare::Comparison;
 use crate::failover::Trial;
 use crate::load::{Kind, Load, Loads};
@@ -22,12 +23,13 @@ pub(super) struct Results {
     pub failovers: Vec<Trial>,
     /// Only the overview finds the bottleneck.
     pub bottleneck: Option<Bottleneck>,
+    pub sweep: Option<Sweep>,
 }
 
 /// A measure, and how to take it from a run or a trial.
 type Reading<T> = (Measure, fn(&T) -> Option<f64>);
 
-const OF_A_RUN: &[Reading<Sample>] = &[
+const OF_CLIENTS: &[Reading<Sample>] = &[
     (Measure::gain("rate", "/s"), |run| Some(run.per_second)),
     (Measure::cost("p50", "µs"), |run| {
         Some(run.latency_us.p50 as f64)
@@ -44,6 +46,10 @@ const OF_A_RUN: &[Reading<Sample>] = &[
     (Measure::cost("max", "µs"), |run| {
         Some(run.latency_us.max as f64)
     }),
+];
+
+/// These are known only for servers that the benchmark has started.
+const OF_MEMBERS: &[Reading<Sample>] = &[
     (Measure::cost("cpu", "µs/op"), |run| {
         Some(run.cost?.cpu_us_per_operation)
     }),
@@ -72,7 +78,11 @@ const LONGEST_GAP: Measure = Measure::cost("longest-gap", "µs");
 const ERRORS: Measure = Measure::cost("errors", "");
 
 /// Returns the figures that these loads can have.
-pub(super) fn possible_figures(loads: &Loads, clients: Option<u32>) -> Vec<PossibleFigure> {
+pub(super) fn possible_figures(
+    loads: &Loads,
+    clients: Option<u32>,
+    rates: &[u32],
+) -> Vec<PossibleFigure> {
     let mut possible = Vec::new();
     for load in loads.iter() {
         let measures: Vec<Measure> = match load.kind {
@@ -80,7 +90,15 @@ pub(super) fn possible_figures(loads: &Loads, clients: Option<u32>) -> Vec<Possi
                 let each = OF_A_TRIAL.iter().map(|(measure, _)| *measure);
                 each.chain([LONGEST_GAP, ERRORS]).collect()
             }
-            _ => OF_A_RUN.iter().map(|(measure, _)| *measure).collect(),
+            Kind::Sweep => {
+                possible.extend(sweep::possible_figures(rates));
+                continue;
+            }
+            _ => OF_CLIENTS
+                .iter()
+                .chain(OF_MEMBERS)
+                .map(|(measure, _)| *measure)
+                .collect(),
         };
         let clients = match load.kind {
             Kind::Restart => 1,
@@ -93,11 +111,28 @@ pub(super) fn possible_figures(loads: &Loads, clients: Option<u32>) -> Vec<Possi
     possible
 }
 
+/// Returns the measures that a run has on any server.
+pub(super) fn measures_of_clients() -> impl Iterator<Item = Measure> {
+    OF_CLIENTS.iter().map(|(measure, _)| *measure)
+}
+
+pub(super) fn add_run(figures: &mut Figures, run: &Sample) {
+    add(figures, &run.server, &run.load, OF_CLIENTS, run);
+    add(figures, &run.server, &run.load, OF_MEMBERS, run);
+
+    for measure in measures_of_clients().filter(|it| run.has_too_few_samples_for(it.name)) {
+        figures.mark_few_samples(&run.server, &run.load, measure);
+    }
+}
+
 impl Results {
     pub(super) fn figures(&self) -> Figures {
         let mut figures = Figures::default();
         for run in &self.runs {
-            add(&mut figures, &run.server, &run.load, OF_A_RUN, run);
+            add_run(&mut figures, run);
+        }
+        if let Some(sweep) = &self.sweep {
+            sweep.add_figures(&mut figures);
         }
 
         for trials in self.series() {
@@ -157,6 +192,7 @@ impl Results {
             let paragraphs: String = lines.iter().map(|line| page::paragraph("", line)).collect();
             html += &page::section("Likely bottleneck", &paragraphs);
         }
+        html.extend(self.sweep.as_ref().map(Sweep::html));
         html + &plots::of_loads(&self.runs, &self.comparisons) + &plots::of_faults(&self.failovers)
     }
 }

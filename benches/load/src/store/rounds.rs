@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 
 use super::results::Results;
-use super::{Arguments, overview};
+use super::sweep::{self, Course, Sweep};
+use super::{Arguments, attendance, overview};
 use crate::compare::Comparison;
 use crate::failover::{self, Trial};
 use crate::fault::Fault;
@@ -15,6 +16,7 @@ use crate::isolation::Isolation;
 use crate::load::{self, Kind, Load, Loads};
 use crate::measure::Sample;
 use crate::progress::Progress;
+use crate::report::figures::FEW_SAMPLES_NOTE;
 use crate::report::{Outcome, RUNS_FOR_NOISE, Report};
 use crate::servers::{Description, Server, Servers};
 use crate::tally::Plan;
@@ -22,6 +24,7 @@ use crate::{drive, table};
 
 const DURATION: Duration = Duration::from_secs(5);
 const WARM_UP: Duration = Duration::from_secs(1);
+const PAIRS: u32 = 5;
 
 #[derive(Clone, Copy)]
 pub(super) struct Rounds<'a> {
@@ -40,6 +43,7 @@ impl Rounds<'_> {
             ..Results::default()
         };
         self.report.describe(&results.servers);
+        attendance::introduce(self.report, &results.servers);
         if self.arguments.implies_all() && self.report.is_text() {
             println!(
                 "This runs all loads, for many minutes. The load `overview` takes half a minute."
@@ -48,11 +52,16 @@ impl Rounds<'_> {
 
         // Report partial results when a load fails.
         let measured = self.measure_all(servers, &mut results).await;
-        let error = measured.err().map(|error| format!("{error:#}"));
+        // A member that has failed since explains errors, and changes what the figures mean.
+        let present = attendance::check(self.report, servers, &mut results.servers).await;
+        let errors = [measured.err(), present.err()].into_iter().flatten();
+        let mut errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
+        errors.dedup();
+
         self.report.finish(Outcome {
             servers: &results.servers,
             figures: results.figures(),
-            failures: error.into_iter().chain(results.failures()).collect(),
+            failures: errors.into_iter().chain(results.failures()).collect(),
             sections: results.sections(),
             details: &results,
         })
@@ -74,9 +83,8 @@ impl Rounds<'_> {
         }
 
         for (number, load) in self.loads.iter().enumerate().skip(done) {
-            if let Kind::Failover(fault) = load.kind {
-                self.measure_failover(fault, servers, results).await?;
-                continue;
+            if number > 0 {
+                attendance::check(self.report, servers, &mut results.servers).await?;
             }
 
             let plan = if number < overview_length {
@@ -84,7 +92,11 @@ impl Rounds<'_> {
             } else {
                 self.plan(DURATION, WARM_UP)
             };
-            self.measure_load(*load, &plan, servers, results).await?;
+            match load.kind {
+                Kind::Failover(fault) => self.measure_failover(fault, servers, results).await?,
+                Kind::Sweep => self.measure_sweep(servers, results).await?,
+                _ => self.measure_load(*load, &plan, servers, results).await?,
+            }
         }
         Ok(())
     }
@@ -96,8 +108,43 @@ impl Rounds<'_> {
 
         if self.report.is_text() {
             print!("{}", overview::text(results));
+            if results
+                .runs
+                .iter()
+                .any(|run| run.has_too_few_samples_for("p99"))
+            {
+                println!("{FEW_SAMPLES_NOTE}");
+            }
         }
         Ok(())
+    }
+
+    async fn measure_sweep(self, servers: &Servers, results: &mut Results) -> Result<()> {
+        let arguments = self.arguments;
+        let course = Course {
+            given_rates: arguments.rate.clone(),
+            p99_max: arguments.max_p99.unwrap_or(sweep::P99_MAX),
+            runs: self.report.runs(match servers.len() {
+                1 => arguments.runs,
+                _ => arguments.pairs,
+            }),
+            plan: self.plan(sweep::DURATION, sweep::WARM_UP),
+        };
+
+        let mut found = Sweep::new(course.p99_max);
+        let swept = sweep::run(&course, servers, &mut found).await;
+        if found.is_empty() {
+            return swept;
+        }
+
+        if self.report.is_text() {
+            print!("{}", found.text());
+            if found.has_too_few_samples() {
+                println!("{FEW_SAMPLES_NOTE}");
+            }
+        }
+        results.sweep = Some(found);
+        swept
     }
 
     async fn measure_failover(
@@ -143,7 +190,7 @@ impl Rounds<'_> {
         Plan {
             duration: arguments.duration.unwrap_or(duration),
             warm_up: arguments.warm_up.unwrap_or(warm_up),
-            rate: arguments.rate,
+            rate: arguments.rate.first().copied(),
             clients: arguments.clients,
             value_bytes: arguments.value_size,
             keys: arguments.keys,
@@ -156,7 +203,7 @@ impl Rounds<'_> {
             // Keys are new only in the first round.
             _ if load.kind == Kind::Fill => 1,
             1 => self.report.runs(self.arguments.runs),
-            _ => self.arguments.pairs,
+            _ => self.arguments.pairs.unwrap_or(PAIRS),
         };
 
         let mut samples = Vec::new();
@@ -171,7 +218,7 @@ impl Rounds<'_> {
                     Kind::Restart => drive::restart(servers.get_mut(which), round).await?,
                     _ => drive::run(load, servers.get(which), plan, round).await?,
                 };
-                samples.push(successful(sample)?);
+                samples.push(successful(sample, servers.get(which))?);
             }
         }
 
@@ -226,13 +273,13 @@ impl Rounds<'_> {
 }
 
 /// Fails for a run in which no operation has succeeded.
-pub(super) fn successful(sample: Sample) -> Result<Sample> {
+pub(super) fn successful(sample: Sample, server: &Server) -> Result<Sample> {
     if sample.operations == 0 {
         let error = sample.error.as_deref().unwrap_or("no response in time");
         bail!(
             "{} on {}: no operation succeeded: {error}",
             sample.load,
-            sample.server
+            server.description()
         );
     }
     Ok(sample)
