@@ -69,6 +69,8 @@ pub(crate) struct Report<'a> {
     baseline: Option<Baseline>,
     /// Why the figures may mislead. A warning fails no run.
     warnings: Mutex<Vec<String>>,
+    /// HTML that precedes the page's tables.
+    findings: Mutex<String>,
 }
 
 /// What a benchmark has measured, also if it has failed halfway.
@@ -94,6 +96,8 @@ struct Summary<'a> {
     passed: bool,
     failures: &'a [String],
     warnings: Vec<String>,
+    #[serde(skip)]
+    findings: String,
     servers: &'a [Description],
     figures: &'a [Figure],
     thresholds: Vec<Check>,
@@ -143,6 +147,7 @@ impl<'a> Report<'a> {
             },
             baseline,
             warnings: Mutex::new(warnings.collect()),
+            findings: Mutex::default(),
         })
     }
 
@@ -179,6 +184,11 @@ impl<'a> Report<'a> {
             self.say(format_args!("warning: {warning}"));
             warnings.push(warning);
         }
+    }
+
+    /// Puts sections of HTML above the page's tables, for what a reader looks for first.
+    pub(crate) fn highlight(&self, sections: &str) {
+        self.findings.lock().push_str(sections);
     }
 
     /// Warnings go where the table goes, so that they stay with figures that are saved to a file.
@@ -223,6 +233,7 @@ impl<'a> Report<'a> {
             passed: failures.is_empty(),
             failures: &failures,
             warnings: self.warnings.lock().clone(),
+            findings: self.findings.lock().clone(),
             servers: outcome.servers,
             figures: outcome.figures.all(),
             thresholds: checks,

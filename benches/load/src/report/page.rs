@@ -63,6 +63,7 @@ pub(super) fn html(summary: &Summary, sections: &str) -> String {
     if !summary.thresholds.is_empty() {
         page += &section("Thresholds", &thresholds(summary));
     }
+    page += &summary.findings;
     if let Some(baseline) = &summary.baseline {
         page += &section("Baseline", &changes(baseline));
     }

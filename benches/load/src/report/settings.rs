@@ -123,9 +123,9 @@ mod tests {
                 "--follower was set, and is not set; --value-size was 256, and is 9",
             ),
             (
-                "bench size --keys 5",
-                "bench size --keys 6",
-                "--keys was 5, and is 6",
+                "bench size --keys 5000",
+                "bench size --keys 6000",
+                "--keys was 5000, and is 6000",
             ),
         ] {
             assert_eq!(changes(before, now), expected, "{now}");

@@ -185,7 +185,8 @@ impl Results {
         failures
     }
 
-    pub(super) fn sections(&self) -> String {
+    /// Returns the page's sections with conclusions.
+    pub(super) fn findings(&self) -> String {
         let mut html = String::new();
         if let Some(bottleneck) = &self.bottleneck {
             let lines = bottleneck.lines();
@@ -193,7 +194,11 @@ impl Results {
             html += &page::section("Likely bottleneck", &paragraphs);
         }
         html.extend(self.sweep.as_ref().map(Sweep::html));
-        html + &plots::of_loads(&self.runs, &self.comparisons) + &plots::of_faults(&self.failovers)
+        html
+    }
+
+    pub(super) fn sections(&self) -> String {
+        plots::of_loads(&self.runs, &self.comparisons) + &plots::of_faults(&self.failovers)
     }
 }
 

@@ -58,6 +58,7 @@ impl Rounds<'_> {
         let mut errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
         errors.dedup();
 
+        self.report.highlight(&results.findings());
         self.report.finish(Outcome {
             servers: &results.servers,
             figures: results.figures(),

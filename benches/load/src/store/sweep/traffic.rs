@@ -2,7 +2,7 @@
 //!
 //! Each value begins with the time at which its put was due, so the watcher needs no other record.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
@@ -92,9 +92,13 @@ pub(super) async fn run(server: &Server, course: &Course, rate: u32, round: u32)
 }
 
 /// A client sends its puts one after the other. With this many clients, a put waits for its client
-/// only if the one before it took twice the limit.
+/// only if the one before it took both a second and twice the limit.
 fn enough_clients(course: &Course, rate: u32) -> u32 {
-    let interval = (2 * course.p99_max.min(course.plan.duration)).as_secs_f64();
+    let interval = (2 * course.p99_max).max(Duration::from_secs(1));
+    // A further client's first put would be due after the run.
+    let interval = interval
+        .min(course.plan.warm_up + course.plan.duration)
+        .as_secs_f64();
     ((f64::from(rate) * interval).ceil() as u32).clamp(1, CLIENTS_MAX)
 }
 
