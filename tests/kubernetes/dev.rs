@@ -1,5 +1,6 @@
 //! `kontiki dev` at a user's desk: clusters with a name, images, faults, and all that without root.
 
+mod bench;
 mod faults;
 mod life;
 mod rootless;

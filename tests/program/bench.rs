@@ -1,5 +1,13 @@
 //! `kontiki bench` runs every load and fault on Kontiki and on a real etcd. The measured values are
-//! not checked.
+//! not checked. The modules plant the conditions that its verdicts have to name.
+
+mod bottlenecks;
+mod comparisons;
+mod members;
+mod relay;
+mod run;
+mod safety;
+mod sweep;
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -505,7 +513,6 @@ async fn a_running_server_is_measured_by_its_endpoints() {
     assert!(run["cost"].is_null(), "the server's processes are unknown");
 }
 
-/// The other causes need a slow disk or a known CPU.
 #[test]
 fn the_overview_blames_the_round_trip_of_distant_members() {
     let results = bench(&[
