@@ -205,6 +205,10 @@ const ALONE: &[&str] = &[
     "control/server controllers::a_pending_pod_is_bound_without_delay",
     "e2e kubernetes::storm::",
     "e2e program::bench::a_running_server_",
+    "e2e program::bench::bottlenecks::",
+    "e2e program::bench::comparisons::a_baseline_",
+    "e2e program::bench::comparisons::a_second_",
+    "e2e program::bench::sweep::",
     // Its fixed rate of puts is more than a debug cluster sustains beside the floods of other
     // tests.
     "e2e program::bench::every_load_",
