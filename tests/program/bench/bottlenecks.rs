@@ -3,9 +3,9 @@
 use std::process::Command;
 
 use super::relay::delayed;
-use super::run::{Run, Running};
-use crate::support::store::StoreCluster;
-use crate::support::{KONTIKI, succeed};
+use super::run::{Run, run};
+use crate::support::store::{StoreCluster, kontiki_store};
+use crate::support::succeed;
 
 /// Every `fdatasync` sleeps. With `SPIN`, it is free instead, and every response takes CPU time.
 const SLOW_CALLS: &str = r#"
@@ -39,16 +39,11 @@ int fdatasync(int file) {
 #endif
 "#;
 
-/// Runs ahead of other work, because the benchmark cannot explain a wait for a core.
-fn urgent(line: &str) -> Command {
-    let mut command = Command::new("nice");
-    command.args(["-n-20", KONTIKI]).args(line.split(' '));
-    command
-}
-
 fn overview(url: &str) -> Run {
-    let line = format!("bench overview --runs=1 --duration=1s --endpoints={url}");
-    Running::start(&mut urgent(&line)).finish().exited_with(0)
+    run(&format!(
+        "overview --runs=1 --duration=1s --endpoints={url}"
+    ))
+    .exited_with(0)
 }
 
 /// Runs the overview on a member whose calls of the C library are slowed.
@@ -59,7 +54,7 @@ async fn overview_with_slow_calls(definition: &str) -> Run {
     compiler.args(["-shared", "-fPIC", "-oslow.so", "slow.c", definition]);
     succeed(compiler.current_dir(&dir));
 
-    let mut store = urgent("store");
+    let mut store = kontiki_store();
     let cluster = StoreCluster::single(store.env("LD_PRELOAD", dir.path().join("slow.so")));
     cluster.await_ready(0).await;
     overview(&cluster.endpoints())
@@ -77,6 +72,16 @@ async fn a_slow_disk_is_named() {
 async fn a_member_that_computes_is_named() {
     let run = overview_with_slow_calls("-DSPIN").await;
 
+    let bottleneck = &run.json["bottleneck"];
+    assert!(
+        bottleneck["cpu_us"].as_f64() > Some(1000.0),
+        "{bottleneck:#}"
+    );
+
+    // On a busy machine, the member mostly waits for a core, and no metric shows that.
+    if run.text.contains("busy before the run") && run.text.contains(": unknown.") {
+        return;
+    }
     run.assert_shown("Likely bottleneck of latency: CPU.");
     run.assert_shown("Likely bottleneck of throughput: CPU.");
 }
