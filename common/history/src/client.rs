@@ -44,7 +44,7 @@ where
     pub fn new(service: T) -> Self {
         Self {
             service,
-            names: Names(DIRECTORY.into()),
+            names: Names::new(DIRECTORY),
             serializable: false,
             previous_values: false,
         }
@@ -52,11 +52,16 @@ where
 
     /// Keeps its keys below `directory/` instead of `verify/`.
     #[must_use]
-    pub fn within(self, directory: &str) -> Self {
-        Self {
-            names: Names(directory.into()),
-            ..self
-        }
+    pub fn within(mut self, directory: &str) -> Self {
+        self.names.directory = directory.into();
+        self
+    }
+
+    /// Pads the values that it writes to this size, and recognises only such values.
+    #[must_use]
+    pub fn value_bytes(mut self, value_bytes: usize) -> Self {
+        self.names.value_bytes = value_bytes;
+        self
     }
 
     /// Makes watches ask for [`Delivery::Previous`].

@@ -15,14 +15,31 @@ const FOREIGN_KEY: Key = Key(u16::MAX);
 const FOREIGN_VALUE: Value = Value(u64::MAX);
 pub(crate) const NO_REVISION: Revision = -1;
 
-/// The directory of all keys, without its final slash.
 #[derive(Clone, Debug)]
-pub(crate) struct Names(pub(crate) Arc<str>);
+pub(crate) struct Names {
+    /// The directory of all keys, without its final slash.
+    pub(crate) directory: Arc<str>,
+    /// Spaces pad each value to this size.
+    pub(crate) value_bytes: usize,
+}
 
 impl Names {
+    pub(crate) fn new(directory: &str) -> Self {
+        Self {
+            directory: directory.into(),
+            value_bytes: 0,
+        }
+    }
+
+    fn text(&self, value: Value) -> Bytes {
+        let mut text = value.0.to_string().into_bytes();
+        text.resize(text.len().max(self.value_bytes), b' ');
+        text.into()
+    }
+
     /// Padded, so that the store sorts names as the checker sorts keys.
     pub(crate) fn name(&self, key: Key) -> Bytes {
-        format!("{}/{:05}", self.0, key.0).into()
+        format!("{}/{:05}", self.directory, key.0).into()
     }
 
     pub(crate) fn get(&self, key: Key, serializable: bool) -> pb::RangeRequest {
@@ -35,7 +52,7 @@ impl Names {
 
     pub(crate) fn list(&self, serializable: bool) -> pb::RangeRequest {
         // `0` follows `/` in ASCII, so this is the range of the prefix.
-        let [key, range_end] = ['/', '0'].map(|last| format!("{}{last}", self.0).into());
+        let [key, range_end] = ['/', '0'].map(|last| format!("{}{last}", self.directory).into());
         pb::RangeRequest {
             key,
             range_end,
@@ -57,7 +74,7 @@ impl Names {
     pub(crate) fn put(&self, key: Key, value: Value, lease: Option<LeaseId>) -> pb::PutRequest {
         pb::PutRequest {
             key: self.name(key),
-            value: text(value),
+            value: self.text(value),
             lease: lease.unwrap_or(0),
             ..Default::default()
         }
@@ -167,14 +184,19 @@ impl Names {
     }
 
     fn key_value(&self, kv: &mvccpb::KeyValue) -> KeyValue {
-        let key = kv.key.get(self.0.len() + 1..).and_then(number).map(Key);
-        let value = number(&kv.value).map(Value);
+        let key = kv
+            .key
+            .get(self.directory.len() + 1..)
+            .and_then(number)
+            .map(Key);
+        let digits = kv.value.split(|byte| *byte == b' ').next();
+        let value = digits.and_then(number).map(Value);
         KeyValue {
             key: key
                 .filter(|key| self.name(*key) == kv.key)
                 .unwrap_or(FOREIGN_KEY),
             value: value
-                .filter(|value| text(*value) == kv.value)
+                .filter(|value| self.text(*value) == kv.value)
                 .unwrap_or(FOREIGN_VALUE),
             create_revision: kv.create_revision,
             mod_revision: kv.mod_revision,
@@ -186,10 +208,6 @@ impl Names {
 
 pub(crate) fn revision(header: Option<pb::ResponseHeader>) -> Revision {
     header.map_or(NO_REVISION, |header| header.revision)
-}
-
-fn text(value: Value) -> Bytes {
-    value.0.to_string().into()
 }
 
 fn number<N: std::str::FromStr>(digits: &[u8]) -> Option<N> {
@@ -208,7 +226,7 @@ mod tests {
                 value: value.into(),
                 ..Default::default()
             };
-            let kv = Names("verify".into()).key_value(&kv);
+            let kv = Names::new("verify").key_value(&kv);
             (kv.key, kv.value)
         };
         assert_eq!(decoded("verify/00007", "12"), (Key(7), Value(12)));
