@@ -1,5 +1,5 @@
-//! Faults, leaders and the latency of each request of a history on one timeline, with the verdict,
-//! as HTML.
+//! A verdict, and below it the faults, leaders and the latency of each request of a history on one
+//! timeline, as HTML.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -11,17 +11,22 @@ use crate::report::page::escaped;
 
 const WIDTH: f64 = 1100.0;
 /// Space for the labels.
-const LEFT: f64 = 70.0;
+const LEFT: f64 = 100.0;
 const MEMBER_HEIGHT: f64 = 32.0;
 /// Latency runs from 100 µs to 10 s.
 const LATENCIES: [&str; 6] = ["0.1 ms", "1 ms", "10 ms", "100 ms", "1 s", "10 s"];
 const DECADE_HEIGHT: f64 = 44.0;
+/// Space above the lanes for the labels of marks.
+const MARKS_HEIGHT: f64 = 18.0;
+/// A mark that is closer to the last label gets none.
+const MARK_LABEL_WIDTH: f64 = 40.0;
 
 const LEADER: &str = "#17713a";
 const FAULT: &str = "#f0b35b";
 const ANSWERED: &str = "#0b6e99";
 const FAILED: &str = "#8e44ad";
 const VIOLATION: &str = "#b3261e";
+const MARK: &str = "#333";
 
 /// What happened to one cluster.
 pub(crate) struct Chart<'a> {
@@ -52,35 +57,41 @@ pub(crate) struct Leadership {
     pub until: Duration,
 }
 
-pub(crate) fn sections(charts: &[Chart]) -> String {
-    let mut page = String::new();
-    for chart in charts {
-        let class = if chart.has_passed { "better" } else { "worse" };
-        let _ = writeln!(
-            page,
-            "<section><h2>{}</h2><p>{}</p>",
-            escaped(chart.title),
-            escaped(&chart.summary)
-        );
-        let _ = write!(page, "{}<p class=\"note\">", Timeline::draw(chart));
-        for (colour, name) in [
-            (LEADER, "leader"),
-            (FAULT, "fault"),
-            (ANSWERED, "answered"),
-            (FAILED, "failed"),
-            (VIOLATION, "violation"),
-        ] {
-            let _ = write!(
-                page,
-                "<span style=\"color:{colour}\">&#9632;</span> {name} &nbsp; "
-            );
-        }
-        page.push_str("each request stands at the time when it was sent</p>\n");
+/// An instant that a line across all lanes shows.
+pub(crate) struct Mark {
+    pub label: String,
+    pub at: Duration,
+}
 
-        let verdict = escaped(&chart.verdict);
-        let _ = writeln!(page, "<pre class=\"{class}\">{verdict}</pre></section>");
+pub(crate) fn sections(charts: &[Chart]) -> String {
+    let each = charts.iter().map(|chart| section(chart, "fault", &[]));
+    each.collect()
+}
+
+/// The legend calls the bands `band_name`.
+pub(crate) fn section(chart: &Chart, band_name: &str, marks: &[Mark]) -> String {
+    let class = if chart.has_passed { "better" } else { "worse" };
+    let mut html = format!(
+        "<section><h2>{}</h2><pre class=\"{class}\">{}</pre>\n<p>{}</p>\n{}<p class=\"note\">",
+        escaped(chart.title),
+        escaped(&chart.verdict),
+        escaped(&chart.summary),
+        Timeline::draw(chart, marks)
+    );
+
+    for (colour, name) in [
+        (LEADER, "leader"),
+        (FAULT, band_name),
+        (ANSWERED, "answered"),
+        (FAILED, "failed"),
+        (VIOLATION, "violation"),
+    ] {
+        let _ = write!(
+            html,
+            "<span style=\"color:{colour}\">&#9632;</span> {name} &nbsp; "
+        );
     }
-    page
+    html + "each request stands at the time when it was sent</p></section>\n"
 }
 
 /// A lane for each member, above the latencies.
@@ -91,22 +102,25 @@ struct Timeline {
 }
 
 impl Timeline {
-    fn draw(chart: &Chart) -> String {
-        let ends = chart
+    fn draw(chart: &Chart, marks: &[Mark]) -> String {
+        let starts = chart
             .history
             .operations
             .iter()
-            .map(|operation| operation.completed);
-        let length_s = ends
+            .map(|operation| operation.invoked);
+        let length_s = starts
+            .chain(marks.iter().map(|mark| mark.at))
+            .chain(chart.violation.map(|violation| violation.at))
             .chain(chart.faults.iter().map(|fault| fault.until))
             .max()
             .unwrap_or_default()
             .as_secs_f64();
         let lanes = chart.lanes.len() as f64 * MEMBER_HEIGHT;
         let bottom = lanes + 16.0 + (LATENCIES.len() - 1) as f64 * DECADE_HEIGHT;
+        let top = if marks.is_empty() { 0.0 } else { -MARKS_HEIGHT };
         let svg = format!(
-            "<svg viewBox=\"0 0 {WIDTH} {}\" width=\"{WIDTH}\" role=\"img\">",
-            bottom + 24.0
+            "<svg viewBox=\"0 {top} {WIDTH} {}\" width=\"{WIDTH}\" role=\"img\">",
+            bottom + 24.0 - top
         );
 
         let mut timeline = Self {
@@ -117,6 +131,7 @@ impl Timeline {
         timeline.axes();
         timeline.members(chart);
         timeline.latencies(chart);
+        timeline.marks(marks);
         timeline.violation(chart);
         timeline.svg + "</svg>"
     }
@@ -193,6 +208,18 @@ impl Timeline {
                 (2.0, 2.0),
                 if failed { FAILED } else { ANSWERED },
             );
+        }
+    }
+
+    fn marks(&mut self, marks: &[Mark]) {
+        let mut free_from = 0.0;
+        for mark in marks {
+            let x = self.x(mark.at);
+            self.rectangle((x, -4.0), (1.0, self.bottom + 4.0), MARK);
+            if x >= free_from {
+                self.text((x, -7.0), "middle", &mark.label);
+                free_from = x + MARK_LABEL_WIDTH;
+            }
         }
     }
 
