@@ -58,6 +58,12 @@ pub(super) fn html(summary: &Summary, sections: &str) -> String {
     for warning in &summary.warnings {
         page += &paragraph("warning", &format!("Warning: {warning}"));
     }
+
+    // A test is read for its verdict, and a benchmark for its figures.
+    let is_test = matches!(&*summary.origin.benchmark, "failover" | "verify");
+    if is_test {
+        page += sections;
+    }
     page += &origin(summary);
 
     if !summary.thresholds.is_empty() {
@@ -68,7 +74,10 @@ pub(super) fn html(summary: &Summary, sections: &str) -> String {
         page += &section("Baseline", &changes(baseline));
     }
     page += &section("Figures", &figures(summary.figures));
-    page + sections + "</body></html>\n"
+    if !is_test {
+        page += sections;
+    }
+    page + "</body></html>\n"
 }
 
 fn origin(summary: &Summary) -> String {
