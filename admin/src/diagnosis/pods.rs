@@ -11,6 +11,8 @@ use crate::text::age;
 
 /// A pod that is not ready for so long needs attention, even without a known cause.
 const NOT_READY_MAX_S: i64 = 120;
+/// A sandbox may fail at first, while its node starts.
+const NO_SANDBOX_MAX_S: i64 = 10;
 /// A container that runs again still counts as crashing for so long.
 const CRASH_MEMORY_S: i64 = 60;
 const CRASH_LOOP_RESTARTS: i64 = 2;
@@ -334,6 +336,16 @@ fn stuck(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trouble> {
     }
 
     let waited_s = snapshot.seconds_since(since(json));
+    // The Event stays after the sandbox has been created.
+    let has_sandbox = has_started || condition(json, "PodReadyToStartContainers", "True").is_some();
+    if !has_sandbox
+        && waited_s >= NO_SANDBOX_MAX_S
+        && let Some(message) = snapshot.warning(json, |it| it.reason() == "FailedCreatePodSandBox")
+    {
+        let sentence = format!("The pod cannot start: {message}");
+        return Some(Trouble::new(Cause::NotReady, sentence));
+    }
+
     let running_init = pod
         .status()
         .init_container_statuses()

@@ -62,6 +62,26 @@ fn a_pod_that_is_starting_needs_attention_only_after_a_while() {
 }
 
 #[test]
+fn a_failed_sandbox_is_reported_until_there_is_one() {
+    let mut starting =
+        pod(json!({"name": "web", "state": {"waiting": {"reason": "ContainerCreating"}}}));
+    starting["metadata"]["uid"] = "1".into();
+    let event = json!({
+        "kind": "Event", "type": "Warning", "involvedObject": {"uid": "1"},
+        "reason": "FailedCreatePodSandBox", "message": "gvisor is not installed",
+    });
+
+    assert_eq!(
+        sentences(&[starting.clone(), event.clone()]),
+        ["The pod cannot start: gvisor is not installed."]
+    );
+
+    starting["status"]["conditions"] =
+        json!([{"type": "PodReadyToStartContainers", "status": "True"}]);
+    assert!(sentences(&[starting, event]).is_empty());
+}
+
+#[test]
 fn one_restart_is_no_crash_loop() {
     let restarted = |count: i64| {
         let last = json!({"terminated": {"exitCode": 255, "finishedAt": "2026-01-01T11:55:00Z"}});
