@@ -41,6 +41,9 @@ pub struct Source {
     /// A cluster of `kontiki dev`, by its name or directory.
     #[arg(long, global = true, value_name = "NAME", conflicts_with_all = ["kubeconfig", "context"])]
     cluster: Option<String>,
+    /// What precedes `kubeconfig` and `context` in the flags that errors name.
+    #[arg(skip)]
+    flag_prefix: &'static str,
 }
 
 /// A kubeconfig whose current context is the chosen one. It displays as the name of its cluster.
@@ -91,8 +94,10 @@ impl Source {
         let chosen = self.select(search)?;
         ensure!(
             chosen.file.current_context.is_some(),
-            "{} has no current context: pass --kubeconfig, or --context with one of [{}]",
+            "{} has no current context: pass {}, or {} with one of [{}]",
             chosen.origin,
+            self.flag("kubeconfig"),
+            self.flag("context"),
             context_names(&chosen.file)
         );
         Ok(chosen)
@@ -102,7 +107,8 @@ impl Source {
         let Chosen { mut file, origin } = self.find(search)?;
         ensure!(
             self.has_context(&file),
-            "--context: the kubeconfig has no such context, only: {}",
+            "{}: the kubeconfig has no such context, only: {}",
+            self.flag("context"),
             context_names(&file)
         );
 
@@ -112,7 +118,7 @@ impl Source {
 
     fn find(&self, search: &SearchPaths) -> Result<Chosen> {
         if let Some(path) = &self.kubeconfig {
-            return Chosen::merged([path]).context("--kubeconfig");
+            return Chosen::merged([path]).context(self.flag("kubeconfig"));
         }
         if let Some(name) = &self.cluster {
             return search.dev(Some(name)).context("--cluster");
@@ -166,6 +172,19 @@ impl Source {
     #[must_use]
     pub fn in_context(self, context: Option<String>) -> Self {
         Self { context, ..self }
+    }
+
+    /// Makes errors name other flags, such as `--from-context` for the prefix `from-`.
+    #[must_use]
+    pub fn with_flag_prefix(self, flag_prefix: &'static str) -> Self {
+        Self {
+            flag_prefix,
+            ..self
+        }
+    }
+
+    fn flag(&self, name: &str) -> String {
+        format!("--{}{name}", self.flag_prefix)
     }
 }
 

@@ -72,6 +72,36 @@ metadata:
 ";
 
 #[test]
+fn errors_in_the_source_name_the_flags_of_the_source() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let contexts = "contexts: [{name: old}]";
+
+    for (content, more, expected) in [
+        (
+            contexts,
+            "--dry-run",
+            "pass --from-kubeconfig, or --from-context",
+        ),
+        (
+            contexts,
+            "--from-context=new",
+            "--from-context: the kubeconfig has no such",
+        ),
+        ("[", "--dry-run", "--from-kubeconfig: cannot read"),
+    ] {
+        std::fs::write(&file, content).unwrap();
+
+        let why = refusal(
+            kontiki()
+                .args(["import", more, "--from-kubeconfig"])
+                .arg(file.path()),
+        );
+
+        assert!(why.contains(expected), "{why}");
+    }
+}
+
+#[test]
 fn a_namespace_comes_over_and_a_second_run_brings_what_has_changed() {
     let source = Dev::start(1, 0);
     let target = Dev::start(1, 0);

@@ -51,7 +51,7 @@ pub fn run(arguments: &Arguments, check: &dyn Fn(&Path) -> Result<()>) -> Result
 
 impl Arguments {
     async fn copy(&self) -> Result<()> {
-        let source = Source::at(self.from_kubeconfig.as_deref());
+        let source = Source::at(self.from_kubeconfig.as_deref()).with_flag_prefix("from-");
         let source = source.in_context(self.from_context.clone()).choose();
         let source = source.context("the cluster to copy from")?.client().await?;
         let target = self.target.choose()?;
