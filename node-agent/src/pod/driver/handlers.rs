@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{NodeRuntimeHandler, NodeRuntimeHandlerFeatures};
@@ -44,18 +45,24 @@ fn find(directory: &Path, path: &OsStr) -> BTreeMap<String, PathBuf> {
         let directories = std::env::split_paths(path).chain([NVIDIA_TOOLKIT.into()]);
         let program = directories
             .map(|dir| dir.join(name))
-            .find(|it| it.is_file())?;
+            .find(|it| is_program(it))?;
         Some((handler.to_owned(), program))
     });
 
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let configured = entries.filter_map(|entry| {
         let handler = entry.file_name().into_string().ok()?;
-        (handler != BUILT_IN && entry.path().is_file()).then(|| (handler, entry.path()))
+        (handler != BUILT_IN && is_program(&entry.path())).then(|| (handler, entry.path()))
     });
 
     // A configured handler replaces the usual handler of its name.
     usual.chain(configured).collect()
+}
+
+fn is_program(path: &Path) -> bool {
+    const EXECUTABLE: u32 = 0o111;
+    path.metadata()
+        .is_ok_and(|file| file.is_file() && file.permissions().mode() & EXECUTABLE != 0)
 }
 
 /// Lists the handlers for the Node's status. The empty name is the default. Blocks.
@@ -75,6 +82,8 @@ pub(crate) fn status() -> Vec<NodeRuntimeHandler> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::Permissions;
+
     use super::*;
 
     #[test]
@@ -83,7 +92,9 @@ mod tests {
         let [configured, path] = [configured.path(), path.path()];
         for name in ["nvidia-container-runtime", "runc", "sh"] {
             std::fs::write(path.join(name), "").unwrap();
+            std::fs::set_permissions(path.join(name), Permissions::from_mode(0o755)).unwrap();
         }
+        std::fs::write(configured.join("README.md"), "").unwrap();
         for (name, target) in [("own", "sh"), ("runc", "sh"), ("broken", "missing")] {
             std::os::unix::fs::symlink(path.join(target), configured.join(name)).unwrap();
         }
@@ -94,5 +105,6 @@ mod tests {
         assert_eq!(found["own"], configured.join("own"));
         assert_eq!(found["runc"], configured.join("runc"));
         assert!(!found.contains_key("sh") && !found.contains_key("broken"));
+        assert!(!found.contains_key("README.md"));
     }
 }
