@@ -42,6 +42,7 @@ while [ $# -gt 0 ]; do
         prefix=$2
         shift
         ;;
+    --prefix=*) prefix=${1#--prefix=} ;;
     --uninstall) uninstall=yes ;;
     -h | --help)
         usage
@@ -55,6 +56,7 @@ done
 
 case $prefix in
 /*) ;;
+"") fail "--prefix needs a directory" ;;
 *) fail "--prefix must be an absolute path, not $prefix" ;;
 esac
 manifest=$prefix/share/kontiki/installed-files
@@ -106,11 +108,11 @@ http://* | https://*)
     ;;
 esac
 if [ -f "$scratch/expected" ]; then
-    # Without NULs, UTF-16 reads like ASCII.
-    expected=$(tr -d '\000' <"$scratch/expected" | LC_ALL=C grep -aoiE '[0-9a-f]{64}' | head -n 1 | tr A-F a-f)
+    # Without NULs, UTF-16 reads like ASCII. The file may list all packages of a release.
+    expected=$(tr -d '\000' <"$scratch/expected" | LC_ALL=C grep -aoiE '[0-9a-f]{64}' | tr A-F a-f)
     [ -n "$expected" ] || fail "$source.sha256 holds no SHA-256 checksum"
     actual=$(sha256sum <"$scratch/kontiki.tar.gz" | cut -d ' ' -f 1)
-    [ "$expected" = "$actual" ] || fail "checksum mismatch: $source is damaged or incomplete"
+    echo "$expected" | grep -qxF "$actual" || fail "checksum mismatch: $source is damaged or incomplete"
 else
     echo "install.sh: warning: there is no checksum $source.sha256, so the tarball is not verified" >&2
 fi

@@ -29,7 +29,9 @@ pub enum Kind {
 }
 
 impl Digest {
+    /// Also takes `sha256:HEX`, as release pages show it.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
+        let text = text.strip_prefix("sha256:").unwrap_or(text);
         let is_valid = text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         is_valid
             .then(|| Self(text.to_ascii_lowercase()))

@@ -108,6 +108,7 @@ fn a_checksum_is_read_as_people_save_it() {
         sum.clone(),
         format!("\u{feff}{}  kontiki.tar.gz\r\n", sum.to_uppercase()),
         format!("SHA256 (kontiki.tar.gz) = {sum}\n"),
+        format!("{}  kontiki.deb\n{sum}  kontiki.tar.gz\n", "0".repeat(64)),
     ] {
         fs::write(fixture.checksum_file(), &text).unwrap();
 
@@ -116,6 +117,18 @@ fn a_checksum_is_read_as_people_save_it() {
         assert!(outcome.is_installed, "{text}: {outcome:?}");
         assert_eq!(outcome.complaints, "", "{text}");
     }
+}
+
+#[test]
+fn the_prefix_may_follow_an_equals_sign() {
+    let fixture = Fixture::new("equals");
+    let prefix = fixture.scratch.0.join("joined");
+
+    let mut script = Command::new(workspace().join("install.sh"));
+    script.arg(format!("--prefix={}", prefix.display()));
+    let output = script.arg(&fixture.tarball).output().unwrap();
+
+    assert!(prefix.join("bin/kontiki").exists(), "{output:?}");
 }
 
 #[test]

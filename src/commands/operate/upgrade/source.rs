@@ -39,8 +39,8 @@ impl Package {
         let file = PathBuf::from(source);
         ensure!(file.is_file(), "{source} is not a file");
         let expected = match checksum {
-            Some(checksum) => checksum.clone(),
-            None => checksum_beside(&file)?,
+            Some(checksum) => vec![checksum.clone()],
+            None => checksums_beside(&file)?,
         };
         Self::from_file(file, &expected)
     }
@@ -52,19 +52,25 @@ impl Package {
             .await
             .with_context(|| format!("cannot download {shown}"))?;
 
-        let package = Self::from_file(download.path().to_owned(), expected)?;
+        let package = Self::from_file(download.path().to_owned(), std::slice::from_ref(expected))?;
         Ok(Self {
             _download: Some(download),
             ..package
         })
     }
 
-    fn from_file(file: PathBuf, expected: &Digest) -> Result<Self> {
+    /// The file must have one of the `expected` checksums.
+    fn from_file(file: PathBuf, expected: &[Digest]) -> Result<Self> {
         let digest = Digest::of_file(&file)?;
-        ensure!(
-            digest == *expected,
-            "the package is damaged or incomplete: its checksum is {digest}, not {expected}"
-        );
+        match expected {
+            _ if expected.contains(&digest) => {}
+            [only] => {
+                bail!("the package is damaged or incomplete: its checksum is {digest}, not {only}")
+            }
+            _ => bail!(
+                "the package is damaged, or the checksum file is for other packages: it lacks {digest}"
+            ),
+        }
 
         Ok(Self {
             program: extract_program(&file, &mut std::io::sink())?,
@@ -75,16 +81,20 @@ impl Package {
     }
 }
 
-/// Reads `PACKAGE.sha256`, which holds the output of `sha256sum`.
-fn checksum_beside(package: &Path) -> Result<Digest> {
+/// Reads `PACKAGE.sha256`, which holds the output of `sha256sum`, perhaps for a whole release. The
+/// names in it do not count, because the package may have been renamed.
+fn checksums_beside(package: &Path) -> Result<Vec<Digest>> {
     let file = package.with_added_extension("sha256");
     let text = local::read_text(&file).map_err(anyhow::Error::msg);
     let text = text.with_context(|| format!("without --sha256, this needs {}", file.display()))?;
 
-    let mut checksums = text.split_whitespace().map(Digest::parse);
-    checksums
-        .find_map(Result::ok)
-        .with_context(|| format!("{} holds no SHA-256 checksum", file.display()))
+    let checksums: Vec<_> = text.split_whitespace().flat_map(Digest::parse).collect();
+    ensure!(
+        !checksums.is_empty(),
+        "{} holds no SHA-256 checksum",
+        file.display()
+    );
+    Ok(checksums)
 }
 
 async fn download(mut url: Uri) -> Result<NamedTempFile> {
@@ -120,4 +130,32 @@ async fn download(mut url: Uri) -> Result<NamedTempFile> {
         return Ok(file);
     }
     bail!("it has more than {DOWNLOAD_REDIRECTS_MAX} redirects")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_checksum_file_may_list_several_packages() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("kontiki");
+        std::fs::write(&file, b"\x7fELF and the rest of a program").unwrap();
+        let own = Digest::of_file(&file).unwrap();
+        let other = "0".repeat(64);
+        let get = async |checksums: String| {
+            std::fs::write(file.with_added_extension("sha256"), checksums).unwrap();
+            Package::get(file.to_str().unwrap(), None).await
+        };
+
+        for listed in [
+            format!("{other}  a.deb\n{own}  kontiki\n"),
+            format!("sha256:{own}"),
+        ] {
+            assert_eq!(get(listed).await.unwrap().digest, own);
+        }
+        let unlisted = get(format!("{other}  a.deb\n{other}  b.deb\n")).await;
+        let error = unlisted.err().unwrap().to_string();
+        assert!(error.contains("for other packages"), "{error}");
+    }
 }
