@@ -14,6 +14,7 @@ mod directory;
 mod envtest;
 mod faults;
 mod layout;
+mod leader;
 mod load;
 mod logs;
 mod named;
@@ -86,7 +87,8 @@ enum Command {
         #[command(flatten)]
         start: Start,
     },
-    /// List your clusters.
+    /// List your clusters, with their states and faults.
+    #[command(visible_alias = "status")]
     List {
         /// Output format.
         #[arg(long, default_value = "text")]
@@ -132,7 +134,7 @@ enum Command {
     },
     /// Make the next write of a server's log hang, while the server keeps running.
     StallDisk {
-        /// Such as server-1.
+        /// Such as server-1, or `leader`.
         server: String,
         #[command(flatten)]
         cluster: Chosen,
@@ -164,7 +166,7 @@ enum Command {
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 struct Victim {
-    /// Such as server-1 or node-2.
+    /// Such as server-1 or node-2, or `leader` for the server that leads the store.
     process: String,
     #[command(flatten)]
     cluster: Chosen,
@@ -195,10 +197,7 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
         Command::Mtu { victim, bytes } => {
             victim.inject(Fault::Impair(Impairment::Mtu { bytes: *bytes }))
         }
-        Command::StallDisk { server, cluster } => control::tell(
-            &cluster.find()?,
-            &Request::Fault(server.clone(), Fault::StallDisk),
-        ),
+        Command::StallDisk { server, cluster } => inject(cluster, server, Fault::StallDisk),
         Command::Heal { process, cluster } => {
             control::tell(&cluster.find()?, &Request::Heal(process.clone()))
         }
@@ -252,9 +251,18 @@ impl Start {
 
 impl Victim {
     fn inject(&self, fault: Fault) -> Result<()> {
-        control::tell(
-            &self.cluster.find()?,
-            &Request::Fault(self.process.clone(), fault),
-        )
+        inject(&self.cluster, &self.process, fault)
     }
+}
+
+fn inject(cluster: &Chosen, process: &str, fault: Fault) -> Result<()> {
+    let root = cluster.find()?;
+    let process = if process == leader::NAME {
+        let leader = leader::find(&control::ask(&root, &Request::Describe)?)?;
+        eprintln!("The leader is {leader}.");
+        leader
+    } else {
+        process.to_owned()
+    };
+    control::tell(&root, &Request::Fault(process, fault))
 }

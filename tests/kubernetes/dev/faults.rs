@@ -73,6 +73,21 @@ fn a_node_takes_its_pods_along_and_comes_back() {
 }
 
 #[test]
+fn a_fault_can_be_aimed_at_the_leader() {
+    let desk = Desk::new();
+    desk.start("--agents=0");
+
+    // The second leader is found beside a server that does not answer.
+    for count in 1..=2 {
+        desk.kontiki("dev pause leader");
+        assert_eq!(desk.kontiki("dev status").matches(" paused").count(), count);
+    }
+
+    let why = desk.refused("dev kill leader");
+    assert!(why.contains("no server leads the store"), "{why}");
+}
+
+#[test]
 fn a_partitioned_server_loses_the_others() {
     let desk = Desk::new();
     let ready = desk.start("--agents=0");

@@ -93,11 +93,15 @@ impl Ready {
     }
 
     fn lines(&self, kubectl: &str) -> Vec<String> {
-        let servers = self.servers.len();
-        let agents = self.agents.len();
+        let counted = |processes: &[Process], noun: &str| match processes.len() {
+            1 => format!("1 {noun}"),
+            count => format!("{count} {noun}s"),
+        };
+        let servers = counted(&self.servers, "server");
+        let agents = counted(&self.agents, "node agent");
         let took_s = self.ready_ms as f64 / 1e3;
         let mut lines = vec![
-            format!("{servers} servers and {agents} node agents are ready after {took_s:.1} s.\n"),
+            format!("{servers} and {agents} are ready after {took_s:.1} s.\n"),
             format!("  web view    {}", self.ui),
             format!("  kubeconfig  {}", self.kubeconfig.display()),
             format!("  etcd        {}", self.endpoints.join(",")),
