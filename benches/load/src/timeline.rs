@@ -172,10 +172,17 @@ impl Timeline {
             self.text((LEFT - 6.0, top(member) + 16.0), "end", name);
         }
 
+        // As a group, so that the shades of bands that overlap do not add up.
+        self.svg += "<g opacity=\"0.15\">";
         for fault in &chart.faults {
             let x = self.x(fault.from);
-            let width = self.x(fault.until) - self.x(fault.from);
-            self.rectangle((x, 0.0), (width, self.bottom), "#f0b35b22");
+            self.rectangle((x, 0.0), (self.x(fault.until) - x, self.bottom), FAULT);
+        }
+        self.svg += "</g>";
+
+        for fault in &chart.faults {
+            let x = self.x(fault.from);
+            let width = self.x(fault.until) - x;
             self.rectangle((x, top(fault.lane) + 2.0), (width, 16.0), FAULT);
         }
         // Above all bands, since a label can be longer than its own.
