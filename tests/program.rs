@@ -2,6 +2,7 @@
 
 mod alert_rules;
 mod bench;
+mod bench_failover;
 mod bench_faults;
 mod bench_report;
 mod bench_verify;

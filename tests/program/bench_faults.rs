@@ -8,10 +8,9 @@ use kontiki_bench::access::Access;
 use kontiki_eventually::eventually;
 use serde_json::Value;
 
-use super::bench_report::read_report;
 use crate::support::dev::TIMEOUT;
 use crate::support::store::StoreCluster;
-use crate::support::{Etcdctl, KONTIKI, Process, client, succeed, text, wait_for};
+use crate::support::{Etcdctl, KONTIKI, Process, succeed, text, wait_for};
 
 fn keys(endpoints: &str) -> Vec<String> {
     Etcdctl::new(endpoints)
@@ -121,77 +120,6 @@ async fn watchers_outlive_their_server_and_the_result_shows_the_outage() {
         run["gap_us"].as_u64() > Some(0) && run["operations"].as_u64() > Some(40),
         "{run:#}"
     );
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failover_is_measured_through_all_members_beside_other_writers() {
-    let mut cluster = StoreCluster::start(3).await;
-    let (first, report) = (cluster.client_url(0), tempfile::tempdir().unwrap());
-    let pids = String::from_iter((0..3).map(|i| {
-        format!(
-            "{}={}; ",
-            cluster.name(i).to_owned(),
-            cluster.process(i).pid()
-        )
-    }));
-    let signal = |name: &str| format!("{pids} eval kill -{name} \\$$KONTIKI_LEADER");
-    let fault = format!(
-        "{} put other value && {}",
-        client("etcdctl").display(),
-        signal("STOP")
-    );
-
-    let mut command = bench(
-        &first,
-        &["failover", "--duration=15s", "--max-gap=1ms", "-ojson"],
-    );
-    command.args([
-        "--fault",
-        &fault,
-        "--heal",
-        &signal("CONT"),
-        "--url",
-        &format!("{first}/version"),
-    ]);
-    let output = command.arg("--report").arg(report.path()).output().unwrap();
-
-    let findings: Value =
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-    let failures = findings["failures"].as_array().unwrap();
-    assert!(
-        !output.status.success()
-            && failures
-                .iter()
-                .all(|why| why.to_string().contains("--max-gap")),
-        "{findings:#}"
-    );
-    assert_eq!(
-        (
-            &findings["verdict"],
-            findings["members"].as_array().unwrap().len()
-        ),
-        (&"linearizable".into(), 3)
-    );
-    assert!(findings["application_requests"].as_u64().unwrap() > 0);
-    assert!(
-        findings["leaders"].as_array().unwrap().len() > 1,
-        "{findings:#}"
-    );
-    let is_stopped =
-        |gap: &Value| gap["member"].is_string() && gap["length_s"].as_f64() > Some(4.0);
-    assert!(
-        findings["gaps"].as_array().unwrap().iter().any(is_stopped),
-        "{findings:#}"
-    );
-
-    read_report(report.path(), "failover", "application/longest-gap");
-    assert!(text(&output.stderr).contains(" s  writes "));
-    assert!(
-        std::fs::read_to_string(report.path().join("index.html"))
-            .unwrap()
-            .contains(">gap of ")
-    );
-    assert_eq!(keys(&first), ["other"]);
 }
 
 #[test]

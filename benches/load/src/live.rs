@@ -1,36 +1,45 @@
 //! `kontiki bench failover`: how the user's own cluster gets through a fault that the user causes.
 //!
-//! The cluster may be in use. So the [`clients`] keep to a few keys of their own, and neither
-//! compact nor grant leases. [`findings`] judges what they saw, with the checker of `verify`.
-//! [`application`] polls a URL beside them. [`summary`] tells the result.
+//! The cluster may be in use. So the [`clients`] keep their [`load`] to a few keys of their own,
+//! and neither compact nor grant leases. [`application`] polls a URL beside them, while the
+//! [`script`] runs the user's commands. [`findings`] judges the [`observations`], with the checker
+//! of `verify`. [`summary`] and [`page`] tell the result.
 
 mod application;
 mod clients;
+mod console;
 mod findings;
+mod gaps;
+mod latency;
+mod load;
+mod losses;
 mod members;
+mod observations;
+mod page;
+mod script;
+mod shell;
 mod summary;
 
-use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use http::Uri;
 use kontiki_encodings::duration;
-use kontiki_etcd_client::locate::{Choice, Store};
-use tokio::process::Command;
-use tokio::time::{interval_at, sleep};
+use kontiki_etcd_client::locate::Choice;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use self::clients::Clients;
-use self::findings::{Findings, Observations, Step};
+use self::console::Console;
+use self::findings::Findings;
+use self::load::Load;
+use self::observations::{Ending, Observations};
+use self::script::Script;
 use crate::access::Access;
 use crate::report::{self, Outcome, Report};
 use crate::servers::Server;
 use crate::signals::Signals;
-use crate::{Program, runtime, timeline};
+use crate::{Program, runtime};
 
-/// When the two commands run, in fifths of the duration.
-const FAULT_AT: u32 = 1;
-const HEAL_AT: u32 = 3;
 const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Clone, Debug)]
@@ -45,8 +54,15 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "COMMAND")]
     fault: Option<String>,
     /// Shell command to run after three fifths, also after Ctrl-C, with the same KONTIKI_LEADER.
+    /// The run fails unless all members then serve again.
     #[arg(long, value_name = "COMMAND", requires = "fault")]
     heal: Option<String>,
+    /// Divide the duration into this many rounds, each with its --fault and --heal. A round starts
+    /// only if all members serve.
+    #[arg(long, value_name = "ROUNDS", default_value_t = 1, requires = "fault", value_parser = clap::value_parser!(u32).range(1..))]
+    repeat: u32,
+    #[command(flatten)]
+    load: Load,
     /// Also poll this application. A status from 400 on, or no answer in three seconds, is a
     /// failure.
     #[arg(long, value_parser = application::url)]
@@ -62,151 +78,99 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments, program: Program) -> Result<()> {
     ensure!(
-        arguments.duration >= SECOND,
-        "--duration must be at least 1s"
+        arguments.duration >= SECOND * arguments.repeat,
+        "--duration must be at least {}s, a second for each round",
+        arguments.repeat
     );
-
-    // Before the user pulls a plug for nothing.
     let report = Report::begin(&arguments.reporting, "failover", program.version)?;
-    report.expect_figures(&summary::possible_figures(arguments.url.is_some()))?;
 
-    let (server, observations) = runtime()?.block_on(async {
+    let runtime = runtime()?;
+    let observed = runtime.block_on(async {
         let mut signals = Signals::listen()?;
-        let finding = arguments.store.require(&arguments.access, program.stores);
-        let store = signals.interrupt(finding).await?;
-        let server = signals.interrupt(Server::at("A", &store)).await?;
+        let (server, clients) = signals
+            .interrupt(start(arguments, &report, program))
+            .await?;
 
-        let server = [server.description().clone()];
-        report.introduce();
-        report.describe(&server);
-        anyhow::Ok((
-            server,
-            observe(arguments, &report, store, &mut signals).await?,
-        ))
-    })?;
+        let console = Console::open(report.is_text());
+        let observations = observe(arguments, clients, &console, &mut signals).await;
+        anyhow::Ok((server, observations))
+    });
+    // A lookup that hangs must not hold up the result.
+    runtime.shutdown_background();
+    let (server, observations) = observed?;
 
     let findings = Findings::of(observations, arguments.max_gap);
     if report.is_text() {
         print!("\n{}", findings.text());
     }
     report.finish(Outcome {
-        servers: &server,
-        figures: findings.figures(&server[0].name),
+        servers: &[server.description().clone()],
+        figures: findings.figures(server.name()),
         failures: findings.failures.clone(),
-        sections: timeline::sections(&[findings.chart()]),
+        sections: page::sections(&findings),
         details: &findings,
     })
 }
 
-async fn observe(
+/// Makes all checks before the user pulls a plug for nothing.
+async fn start(
     arguments: &Arguments,
     report: &Report<'_>,
-    store: Store,
-    signals: &mut Signals,
-) -> Result<Observations> {
-    let finding = members::find(&store.endpoints, &store.access);
-    let members = signals.interrupt(finding).await?;
-    let mut clients = signals
-        .interrupt(Clients::start(members, store.access, arguments.url.clone()))
-        .await?;
-    report.say(clients.introduction());
+    program: Program<'_>,
+) -> Result<(Server, Clients)> {
+    let mut store = members::locate(&arguments.store, &arguments.access, program).await?;
+    let members = members::find(&store.endpoints, &store.access).await?;
+    store.endpoints.retain(|url| !members.silent.contains(url));
+    let server = Server::at("A", &store).await?;
 
-    let mut script = Script {
-        arguments,
-        report,
-        clients: &clients,
-        victim: None,
-        has_healed: false,
-        steps: Vec::new(),
-    };
+    let figures = summary::possible_figures(&members.reached(), arguments.url.is_some());
+    report.expect_figures(&figures)?;
+    arguments.load.ensure_fits(&members, arguments.duration)?;
+
+    report.introduce();
+    report.describe(&[server.description().clone()]);
+    let url = arguments.url.clone();
+    let clients = Clients::start(members, store.access, arguments.load, url).await?;
+    Ok((server, clients))
+}
+
+/// Cannot fail, so that nothing comes between a fault and its healing, or the writes and their
+/// removal.
+async fn observe(
+    arguments: &Arguments,
+    mut clients: Clients,
+    console: &Console,
+    signals: &mut Signals,
+) -> Observations {
+    console.say(clients.introduction());
+
+    let mut script = Script::new(arguments, &clients, console);
     let running = async {
         tokio::select! {
-            () = script.play() => Ok(()),
-            () = show(report, &clients) => unreachable!("it goes on until it is dropped"),
+            ending = script.play() => ending,
+            () = clients.until_store_is_filling() => Ending::Filling,
+            () = show(console, &clients) => unreachable!("it goes on until it is dropped"),
         }
     };
-    // A signal only ends the run.
-    if signals.interrupt(running).await.is_err() {
-        let healing = async {
-            script.heal().await;
-            Ok(())
-        };
-        let _ = signals.interrupt(healing).await;
-    }
-    let steps = script.steps;
+    let ending = Ending::of(signals, running).await;
+    let rounds = script.finish().await;
 
     // After a further signal, the findings say what is unknown.
-    let _ = signals.interrupt(clients.settle()).await;
-    if let Err(error) = signals.interrupt(clients.clean_up()).await {
-        eprintln!("warning: {error:#}");
-    }
-    Ok(Observations {
-        steps,
+    let _ = signals.interrupt_anew(clients.settle()).await;
+    let leftovers = clients.clean_up().await.err();
+    Observations {
+        rounds,
+        ending,
+        leftovers: leftovers.map(|error| format!("{error:#}")),
         ..clients.stop()
-    })
+    }
 }
 
-async fn show(report: &Report<'_>, clients: &Clients) {
-    let mut seconds = interval_at(tokio::time::Instant::now() + SECOND, SECOND);
+async fn show(console: &Console, clients: &Clients) {
+    let mut seconds = interval_at(Instant::now() + SECOND, SECOND);
+    seconds.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         seconds.tick().await;
-        report.say(clients.live_line());
-    }
-}
-
-/// The user's commands.
-struct Script<'a> {
-    arguments: &'a Arguments,
-    report: &'a Report<'a>,
-    clients: &'a Clients,
-    /// The leader when the fault began.
-    victim: Option<String>,
-    has_healed: bool,
-    steps: Vec<Step>,
-}
-
-impl Script<'_> {
-    async fn play(&mut self) {
-        let fifth = self.arguments.duration / 5;
-        if let Some(fault) = &self.arguments.fault {
-            sleep((FAULT_AT * fifth).saturating_sub(self.clients.now())).await;
-            self.victim = Some(self.clients.leader().unwrap_or_default());
-            self.run("fault", fault).await;
-
-            sleep((HEAL_AT * fifth).saturating_sub(self.clients.now())).await;
-            self.heal().await;
-        }
-        sleep(self.arguments.duration.saturating_sub(self.clients.now())).await;
-    }
-
-    /// Does nothing before the fault, or a second time.
-    async fn heal(&mut self) {
-        if let Some(heal) = &self.arguments.heal
-            && self.victim.is_some()
-            && !self.has_healed
-        {
-            self.run("heal", heal).await;
-            self.has_healed = true;
-        }
-    }
-
-    async fn run(&mut self, name: &'static str, line: &str) {
-        self.report.say(format_args!("{name}: {line}"));
-        let mut command = Command::new("sh");
-        command
-            .args(["-c", line])
-            .env("KONTIKI_LEADER", self.victim.as_deref().unwrap_or_default());
-        // Standard output may be JSON.
-        command
-            .stdin(Stdio::inherit())
-            .stdout(std::io::stderr())
-            .kill_on_drop(true);
-
-        let at_s = self.clients.now().as_secs_f64();
-        let error = match command.status().await {
-            Ok(status) => (!status.success()).then(|| status.to_string()),
-            Err(error) => Some(error.to_string()),
-        };
-        self.steps.push(Step { name, at_s, error });
+        console.say(clients.live_line());
     }
 }

@@ -1,7 +1,15 @@
 //! The signals that end a benchmark.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, bail};
+use futures::FutureExt as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// `timeout` and a terminal that closes send their signal twice, once to the process and once to its
+/// group.
+const ECHO_TIME: Duration = Duration::from_millis(500);
 
 pub(crate) struct Signals {
     interrupt: Signal,
@@ -30,5 +38,21 @@ impl Signals {
             _ = self.hang_up.recv() => bail!("the terminal was closed"),
             _ = self.terminate.recv() => bail!("terminated"),
         }
+    }
+
+    /// Like [`Self::interrupt`] for work that follows a signal, whose echo it ignores.
+    pub(crate) async fn interrupt_anew<T>(
+        &mut self,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let mut work = pin!(work);
+        if let Ok(done) = tokio::time::timeout(ECHO_TIME, &mut work).await {
+            return done;
+        }
+
+        for signal in [&mut self.interrupt, &mut self.hang_up, &mut self.terminate] {
+            signal.recv().now_or_never();
+        }
+        self.interrupt(work).await
     }
 }

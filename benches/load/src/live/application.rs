@@ -1,12 +1,18 @@
 //! Polls an application over HTTP, on a new connection each time, so that a Service chooses a pod
 //! for each request.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use futures::future::BoxFuture;
 use http::{Request, Uri};
 use kontiki_http_client::url::Endpoint;
-use kontiki_http_client::{Client, Connector, Pooling};
+use kontiki_http_client::{BoxError, Client, Connector, Dial, Io, Pooling, dial_error};
+use kontiki_tls::unverified;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
 
 /// Longer than an Ingress takes to try another pod.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,6 +35,8 @@ pub(super) struct Pace {
 impl Pace {
     /// Polls one request at a time.
     pub(super) async fn measure(url: &Uri) -> Result<Self> {
+        look_up(url).await?;
+
         let start = Instant::now();
         let mut polls = 0;
         while polls < TRIAL_POLLS && start.elapsed() < TIMEOUT {
@@ -63,9 +71,9 @@ pub(super) fn url(text: &str) -> Result<Uri, &'static str> {
 
 /// The certificate is not checked: nothing is sent or read that needs protection.
 pub(super) async fn poll(url: &Uri) -> Result<()> {
-    let client = Client::new(Connector::unverified(), Pooling::NONE);
+    let client = Client::new(connector(url), Pooling::NONE);
     let sent = client.send(Request::get(url).body(String::new())?);
-    let response = tokio::time::timeout(TIMEOUT, sent).await;
+    let response = timeout(TIMEOUT, sent).await;
 
     let status = response.context("no answer in time")??.status();
     ensure!(
@@ -73,6 +81,52 @@ pub(super) async fn poll(url: &Uri) -> Result<()> {
         "status {status}"
     );
     Ok(())
+}
+
+/// Without this step, a silent resolver would look like a silent application.
+async fn look_up(url: &Uri) -> Result<()> {
+    let Some(server) = Endpoint::of(url).filter(|server| !is_below_localhost(server)) else {
+        return Ok(());
+    };
+
+    let failed = || format!("cannot look up {}", server.host);
+    let found = timeout(TIMEOUT, lookup_host(server.authority())).await;
+    let found = found.ok().context("the resolver does not answer");
+    found.with_context(failed)?.with_context(failed).map(drop)
+}
+
+fn connector(url: &Uri) -> Connector {
+    match Endpoint::of(url).filter(is_below_localhost) {
+        Some(server) => {
+            let tls = unverified::client_config().into();
+            Connector::dialing(Arc::new(Loopback(server)), tls)
+        }
+        None => Connector::unverified(),
+    }
+}
+
+/// Such names are the loopback address (RFC 6761). curl and browsers know that, and glibc does not.
+fn is_below_localhost(server: &Endpoint) -> bool {
+    server.host.trim_end_matches('.').ends_with(".localhost")
+}
+
+/// Reaches a server's port on this machine, whatever its name is.
+#[derive(Debug)]
+struct Loopback(Endpoint);
+
+impl Dial for Loopback {
+    fn dial(&self) -> BoxFuture<'_, Result<Box<dyn Io>, BoxError>> {
+        let connect = |address: IpAddr| TcpStream::connect(SocketAddr::new(address, self.0.port));
+        Box::pin(async move {
+            let stream = match connect(Ipv4Addr::LOCALHOST.into()).await {
+                Ok(stream) => stream,
+                Err(error) => connect(Ipv6Addr::LOCALHOST.into())
+                    .await
+                    .map_err(|_| dial_error(&self.0.authority(), &error))?,
+            };
+            Ok(Box::new(stream) as Box<dyn Io>)
+        })
+    }
 }
 
 #[cfg(test)]

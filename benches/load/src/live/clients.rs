@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
 use futures::FutureExt as _;
-use futures::future::OptionFuture;
+use futures::future::{OptionFuture, select_ok};
 use http::Uri;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -18,25 +18,30 @@ use kontiki_history::{
 };
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::application::{self, Pace};
-use super::findings::{Election, Observations, Poll};
-use super::members::Members;
+use super::gaps::GAP_LISTED_MIN;
+use super::load::Load;
+use super::losses;
+use super::members::{Endpoint, Members};
+use super::observations::{Election, Observations, Poll, is_done, is_write};
 use crate::access::Access;
 use crate::clean_up;
 use crate::connection::{self, Connection};
 use crate::units::quantity;
 
-/// Between the writes through one member, and between its reads. Gaps are accurate to this.
-const INTERVAL: Duration = Duration::from_millis(20);
+/// Between two attempts to open a watch.
+const WATCH_PAUSE: Duration = Duration::from_millis(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const KEYS: u16 = 8;
 /// Longer than servers work on a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// A watcher that gets nothing for this long tries the next member.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// For the last answers, and again for the last events.
+/// A leader that no member has named for this long is no longer taken as one.
+const LEADER_MEMORY: Duration = Duration::from_secs(1);
+/// For the last answers, again for the last events, and again for the removal of the keys.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Clients {
@@ -52,6 +57,7 @@ struct Shared {
     start: Instant,
     members: Members,
     access: Access,
+    load: Load,
     directory: String,
     record: Mutex<Record>,
 }
@@ -63,6 +69,8 @@ struct Record {
     polls: Option<Vec<Poll>>,
     /// When the last request was due.
     ended: Option<Duration>,
+    longest_stall: Duration,
+    is_store_filling: bool,
     since_last_line: Counts,
 }
 
@@ -78,7 +86,12 @@ struct Counts {
 }
 
 impl Clients {
-    pub(super) async fn start(members: Members, access: Access, url: Option<Uri>) -> Result<Self> {
+    pub(super) async fn start(
+        members: Members,
+        access: Access,
+        load: Load,
+        url: Option<Uri>,
+    ) -> Result<Self> {
         let application = match url {
             Some(url) => {
                 let pace = Pace::measure(&url).await;
@@ -93,7 +106,7 @@ impl Clients {
         let connect = members
             .endpoints
             .iter()
-            .map(|(_, endpoint)| connection::connect(&access, endpoint));
+            .map(|endpoint| connection::connect(&access, &endpoint.url));
         let connections = futures::future::try_join_all(connect).await?;
         let revision = Client::new(connections[0].clone())
             .within(&directory)
@@ -115,6 +128,7 @@ impl Clients {
             start: Instant::now(),
             members,
             access,
+            load,
             directory,
             record,
         });
@@ -123,7 +137,7 @@ impl Clients {
         let mut observers = JoinSet::new();
         for (member, connection) in connections.into_iter().enumerate() {
             senders.spawn(shared.clone().send_requests(member, connection.clone()));
-            observers.spawn(shared.clone().follow_leader(connection));
+            observers.spawn(shared.clone().follow_status(member, connection));
             observers.spawn(shared.clone().keep_watching(member, revision + 1));
         }
         if let Some((url, pace)) = application {
@@ -142,22 +156,39 @@ impl Clients {
     }
 
     pub(super) fn leader(&self) -> Option<String> {
-        self.shared
-            .record
-            .lock()
-            .elections
-            .last()
-            .map(|election| election.leader.clone())
+        let oldest_s = self.now().saturating_sub(LEADER_MEMORY).as_secs_f64();
+        let record = self.shared.record.lock();
+        let election = record.elections.last().filter(|it| it.until_s >= oldest_s);
+        election.map(|election| election.leader.clone())
+    }
+
+    /// Whether each member has acknowledged a write after this time.
+    pub(super) fn have_all_written_since(&self, time: Duration) -> bool {
+        let oldest = time.saturating_sub(REQUEST_TIMEOUT);
+        let record = self.shared.record.lock();
+        (0..self.shared.members.endpoints.len()).all(|member| {
+            let newest_first = record.history.operations.iter().rev();
+            newest_first
+                .take_while(|operation| operation.invoked >= oldest)
+                .filter(|operation| operation.member == member && operation.completed >= time)
+                .any(|operation| is_write(operation) && is_done(operation))
+        })
+    }
+
+    /// Returns when the database of a member has grown by all that the benchmark may use.
+    pub(super) async fn until_store_is_filling(&self) {
+        while !self.shared.record.lock().is_store_filling {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     pub(super) fn introduction(&self) -> String {
         let Shared {
             members, directory, ..
         } = &*self.shared;
-        let names = members.endpoints.iter().map(|(id, _)| members.name(*id));
-        let through = names.collect::<Vec<_>>().join(", ");
+        let through = members.reached().join(", ");
         let reached = members.endpoints.len();
-        let all = members.names.len();
+        let all = reached + members.missing.len();
         let mut text = format!(
             "writing, reading and watching {directory}/ through {reached} of {all} members: {through}"
         );
@@ -222,46 +253,35 @@ impl Clients {
             directory,
             ..
         } = &*self.shared;
-        let endpoints = members
-            .endpoints
-            .iter()
-            .map(|(_, endpoint)| endpoint.clone())
-            .collect();
-        let removing = async {
-            clean_up::remove(
-                &connection::connect_to_any(access, endpoints).await?,
-                directory,
-            )
-            .await
+        let remove = async |endpoint: &Endpoint| {
+            let connection = connection::connect(access, &endpoint.url).await?;
+            clean_up::remove(&connection, directory).await
         };
-        let removed = timeout(2 * SETTLE_TIMEOUT, removing)
-            .await
-            .context("the cluster does not answer")
-            .flatten();
-        removed.with_context(|| format!("cannot remove the keys below {directory}/"))
+
+        // Through all members at once, because any of them may be frozen.
+        let removals = members.endpoints.iter().map(|it| Box::pin(remove(it)));
+        let why = match timeout(SETTLE_TIMEOUT, select_ok(removals)).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) => error.root_cause().to_string(),
+            Err(_) => "the cluster does not answer".to_owned(),
+        };
+        Err(anyhow!(
+            "the keys stay in the store ({why}): remove them with `etcdctl del --prefix {directory}/`"
+        ))
     }
 
     pub(super) fn stop(self) -> Observations {
-        let Record {
-            history,
-            elections,
-            polls,
-            ended,
-            ..
-        } = std::mem::take(&mut *self.shared.record.lock());
-        let members = &self.shared.members;
-        let members = members
-            .endpoints
-            .iter()
-            .map(|(id, _)| members.name(*id))
-            .collect();
+        let record = std::mem::take(&mut *self.shared.record.lock());
         Observations {
-            members,
-            ended: ended.unwrap_or(self.now()),
-            history,
-            elections,
-            polls,
-            steps: Vec::new(),
+            members: self.shared.members.reached(),
+            missing: self.shared.members.missing.clone(),
+            load: self.shared.load,
+            ended: record.ended.unwrap_or(self.now()),
+            history: record.history,
+            elections: record.elections,
+            polls: record.polls,
+            longest_stall: record.longest_stall,
+            ..Observations::default()
         }
     }
 }
@@ -271,27 +291,53 @@ impl Shared {
         self.start.elapsed()
     }
 
-    /// Starts a task at each interval until the end of the run, and then waits for them all.
+    fn client(&self, connection: Connection) -> Client<Connection> {
+        Client::new(connection)
+            .within(&self.directory)
+            .value_bytes(self.load.value_bytes())
+    }
+
+    /// Starts a task at each interval, and a last one after the end of the run, which shows whether
+    /// the cluster serves then. Waits for them all.
     async fn at_intervals<F>(&self, interval: Duration, mut task: impl FnMut(u64) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let mut ticks = tokio::time::interval(interval);
         let mut tasks = JoinSet::new();
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut due = self.now();
         for round in 0.. {
-            ticks.tick().await;
-            if self.record.lock().ended.is_some() {
-                break;
+            // Timers have steps of a millisecond, so at high rates several rounds are due at once.
+            match due.checked_sub(self.now()) {
+                Some(early) => sleep(early).await,
+                None => tokio::task::coop::consume_budget().await,
             }
+            due = self.skip_stall(due) + interval;
+
+            let has_ended = self.record.lock().ended.is_some();
             while tasks.try_join_next().is_some() {}
             tasks.spawn(task(round));
+            if has_ended {
+                break;
+            }
         }
         tasks.join_all().await;
     }
 
+    /// Returns the time from which to go on. To make up for a stall would flood the cluster.
+    fn skip_stall(&self, due: Duration) -> Duration {
+        let now = self.now();
+        let late = now.saturating_sub(due);
+        if late < GAP_LISTED_MIN / 2 {
+            return due;
+        }
+
+        let longest = &mut self.record.lock().longest_stall;
+        *longest = late.max(*longest);
+        now
+    }
+
     async fn send_requests(self: Arc<Self>, member: usize, connection: Connection) {
-        let client = Client::new(connection).within(&self.directory);
+        let client = self.client(connection);
         let members = self.members.endpoints.len() as u64;
         let round = |round: u64| {
             let key = Key((round % u64::from(KEYS)) as u16);
@@ -310,7 +356,7 @@ impl Shared {
                 );
             }
         };
-        self.at_intervals(INTERVAL, round).await;
+        self.at_intervals(self.load.interval(), round).await;
     }
 
     async fn send(&self, client: &Client<Connection>, member: usize, request: Request) {
@@ -381,27 +427,36 @@ impl Shared {
             .push(Poll { sent, error });
     }
 
-    async fn follow_leader(self: Arc<Self>, connection: Connection) {
+    async fn follow_status(self: Arc<Self>, member: usize, connection: Connection) {
         let mut maintenance = MaintenanceClient::new(connection);
         loop {
-            if let Ok(Ok(status)) =
-                timeout(SILENCE_MAX, maintenance.status(pb::StatusRequest {})).await
-            {
-                let pb::StatusResponse {
-                    leader,
-                    raft_term: term,
-                    ..
-                } = status.into_inner();
-                let elections = &mut self.record.lock().elections;
-                if leader != 0 && elections.last().is_none_or(|last| last.term < term) {
-                    elections.push(Election {
-                        at_s: self.now().as_secs_f64(),
-                        term,
-                        leader: self.members.name(leader),
-                    });
-                }
+            let asking = maintenance.status(pb::StatusRequest {});
+            if let Ok(Ok(status)) = timeout(SILENCE_MAX, asking).await {
+                self.note_status(member, status.get_ref());
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn note_status(&self, member: usize, status: &pb::StatusResponse) {
+        let mut record = self.record.lock();
+        let room = self.members.endpoints[member].room;
+        record.is_store_filling |= room.is_exceeded_by(status.db_size);
+        if status.leader == 0 {
+            return;
+        }
+
+        let now_s = self.now().as_secs_f64();
+        match record.elections.last_mut() {
+            // A deposed leader may still claim to lead.
+            Some(last) if last.term > status.raft_term => {}
+            Some(last) if last.term == status.raft_term => last.until_s = now_s,
+            _ => record.elections.push(Election {
+                at_s: now_s,
+                until_s: now_s,
+                term: status.raft_term,
+                leader: self.members.name(status.leader),
+            }),
         }
     }
 
@@ -410,14 +465,10 @@ impl Shared {
         for member in (0..endpoints.len()).cycle().skip(watcher) {
             let from = resume_from(&self.record.lock().history, watcher).unwrap_or(first);
             let open = async {
-                let connection = connection::connect(&self.access, &endpoints[member].1)
+                let connection = connection::connect(&self.access, &endpoints[member].url)
                     .await
                     .ok()?;
-                Client::new(connection)
-                    .within(&self.directory)
-                    .watch(from)
-                    .await
-                    .ok()
+                self.client(connection).watch(from).await.ok()
             };
 
             if let Ok(Some(mut watching)) = timeout(SILENCE_MAX, open).await {
@@ -441,13 +492,13 @@ impl Shared {
                         .push((self.now(), delivery));
                 }
             }
-            sleep(INTERVAL).await;
+            sleep(WATCH_PAUSE).await;
         }
     }
 
     fn have_watchers_caught_up(&self) -> bool {
         let history = &self.record.lock().history;
-        let newest = super::findings::newest_change(history);
+        let newest = losses::newest_change(history);
         (0..self.members.endpoints.len())
             .all(|watcher| resume_from(history, watcher).is_some_and(|next| next > newest))
     }

@@ -1,98 +1,47 @@
-//! Judges what the clients saw: gaps, lost and repeated writes and events, and linearizability.
+//! Judges what the clients saw: what fails the run, and what its reader has to know besides.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_history::{
-    Delivery, Event, History, KeyValue, Operation, Outcome, Request, Response, Revision, Violation,
-};
+use kontiki_history::{History, Operation, Violation};
 use serde::Serialize;
 
-/// Shorter gaps are not listed, though one may be the longest.
-pub(super) const GAP_LISTED_MIN: Duration = Duration::from_millis(200);
-/// Failures of the application that are closer belong to one gap: while one pod of many is dead,
-/// most polls succeed.
-const FAILURES_APART: Duration = Duration::from_secs(2);
-
-/// What has gaps.
-pub(super) const WRITES: &str = "writes";
-pub(super) const READS: &str = "reads";
-pub(super) const EVENTS: &str = "events";
-pub(super) const APPLICATION: &str = "the application";
-
-pub(super) struct Observations {
-    /// The names of those that had clients.
-    pub members: Vec<String>,
-    /// When the last request was due.
-    pub ended: Duration,
-    pub history: History,
-    pub elections: Vec<Election>,
-    /// `None` without an application.
-    pub polls: Option<Vec<Poll>>,
-    pub steps: Vec<Step>,
-}
-
-/// The first one is the leader at the start.
-#[derive(Serialize)]
-pub(super) struct Election {
-    pub at_s: f64,
-    pub term: u64,
-    pub leader: String,
-}
-
-pub(super) struct Poll {
-    pub sent: Duration,
-    pub error: Option<String>,
-}
-
-/// One of the user's commands.
-#[derive(Serialize)]
-pub(super) struct Step {
-    pub name: &'static str,
-    pub at_s: f64,
-    pub error: Option<String>,
-}
-
-/// A time without an acknowledged write, an answered read or an event, or with failures of the
-/// application.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(super) struct Gap {
-    pub of: &'static str,
-    /// `None` for the whole cluster.
-    pub member: Option<String>,
-    pub from_s: f64,
-    pub length_s: f64,
-    /// It had not ended when the run did.
-    pub is_open: bool,
-}
-
-#[derive(Debug, Default, PartialEq, Eq, Serialize)]
-pub(super) struct Losses {
-    /// Acknowledged, but no watcher that passed their revision saw them.
-    pub lost_writes: usize,
-    /// Applied at two revisions.
-    pub repeated_writes: usize,
-    pub lost_events: usize,
-    pub repeated_events: usize,
-}
+use super::gaps::{self, Gap};
+use super::latency::{self, Fault, Latency};
+use super::load::Load;
+use super::losses::{self, Losses};
+use super::members::Missing;
+use super::observations::{Action, Election, Ending, Observations, Round, Step, is_done, is_write};
+use crate::units::quantity;
 
 #[derive(Serialize)]
 pub(super) struct Findings {
     pub members: Vec<String>,
+    pub missing_members: Vec<Missing>,
+    pub load: Load,
     pub seconds: f64,
+    pub ending: Ending,
     pub requests: usize,
     pub errors: usize,
+    /// In the order of `members`.
+    pub requests_by_member: Vec<MemberRequests>,
+    /// The errors without those through the member that led when a fault began.
+    pub follower_errors: usize,
     pub application_requests: usize,
     pub application_errors: usize,
     pub first_error: Option<String>,
     pub commands: Vec<Step>,
+    pub faults: Vec<Fault>,
     pub leaders: Vec<Election>,
     pub gaps: Vec<Gap>,
     /// Of the whole cluster.
     pub longest_gap_s: BTreeMap<&'static str, f64>,
+    pub latency: Vec<Latency>,
     #[serde(flatten)]
     pub losses: Losses,
-    pub verdict: &'static str,
+    pub verdict: Verdict,
+    /// What limits the result without failing the run.
+    pub caveats: Vec<String>,
     /// Why the run has failed; empty if it has passed.
     #[serde(skip)]
     pub failures: Vec<String>,
@@ -102,300 +51,267 @@ pub(super) struct Findings {
     pub violation: Option<Violation>,
 }
 
+#[derive(Serialize)]
+pub(super) struct MemberRequests {
+    pub member: String,
+    pub requests: usize,
+    pub errors: usize,
+    pub first_error: Option<String>,
+}
+
+/// What the checker says about the history. A cluster that has stopped can be linearizable too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Verdict {
+    Linearizable,
+    Violated,
+    /// The watchers have not seen all revisions.
+    Unknown,
+}
+
 impl Findings {
     pub(super) fn of(seen: Observations, gap_max: Option<Duration>) -> Self {
-        let mut gaps = gaps(&seen);
-        let losses = losses(&seen.history);
-        let is_covered = is_covered(&seen.history);
-        let mut longest_gap_s = BTreeMap::new();
-        for gap in gaps.iter().filter(|gap| gap.member.is_none()) {
-            let longest: &mut f64 = longest_gap_s.entry(gap.of).or_default();
-            *longest = longest.max(gap.length_s);
-        }
-        gaps.retain(|gap| gap.length_s >= GAP_LISTED_MIN.as_secs_f64());
+        let mut gaps = gaps::find(&seen);
+        let faults = latency::faults(&seen, &gaps);
+        let latency = latency::rows(&seen, &faults);
+        let longest_gap_s = longest(&gaps);
+        gaps.retain(Gap::is_listed);
         gaps.sort_by(|one, other| one.from_s.total_cmp(&other.from_s));
 
-        let history = seen.history.without_foreign_revisions();
-        let violation = kontiki_history::check(&history).err();
-        let errors: Vec<_> = history
-            .operations
-            .iter()
-            .filter(|operation| !is_done(operation))
-            .collect();
+        let requests_by_member = requests_by_member(&seen);
+        let follower_errors = follower_errors(&seen, &faults);
         let polls = seen.polls.unwrap_or_default();
         let poll_errors: Vec<&String> = polls.iter().flat_map(|poll| &poll.error).collect();
 
+        let losses = losses::count(&seen.history);
+        let is_covered = losses::is_covered(&seen.history);
+        let history = seen.history.without_foreign_revisions();
+        let violation = kontiki_history::check(&history).err();
+        let first_error = failed(&history)
+            .next()
+            .map(|operation| operation.outcome.to_string())
+            .or_else(|| poll_errors.first().map(ToString::to_string));
+
         let mut findings = Self {
             members: seen.members,
+            missing_members: seen.missing,
+            load: seen.load,
             seconds: seen.ended.as_secs_f64(),
+            ending: seen.ending,
             requests: history.operations.len(),
-            errors: errors.len(),
+            errors: failed(&history).count(),
+            requests_by_member,
+            follower_errors,
             application_requests: polls.len(),
             application_errors: poll_errors.len(),
-            first_error: errors
-                .first()
-                .map(|operation| operation.outcome.to_string())
-                .or_else(|| poll_errors.first().map(ToString::to_string)),
-            commands: seen.steps,
+            first_error,
+            commands: seen.rounds.iter().flat_map(Round::steps).cloned().collect(),
+            faults,
             leaders: seen.elections,
             gaps,
             longest_gap_s,
+            latency,
             losses,
             verdict: match (&violation, is_covered) {
-                (None, true) => "linearizable",
-                (Some(_), true) => "violated",
-                (_, false) => "unknown",
+                (None, true) => Verdict::Linearizable,
+                (Some(_), true) => Verdict::Violated,
+                (_, false) => Verdict::Unknown,
             },
+            caveats: Vec::new(),
             failures: Vec::new(),
             history,
             violation,
         };
-        findings.failures = findings.failures(is_covered, gap_max);
+
+        findings.judge_commands();
+        findings.judge_gaps(gap_max);
+        findings.judge_history();
+        findings.judge_ending();
+        findings.judge_coverage(seen.longest_stall);
+        findings.caveats.extend(seen.leftovers);
         findings
     }
 
-    fn failures(&self, is_covered: bool, gap_max: Option<Duration>) -> Vec<String> {
-        let mut failures: Vec<_> = self.violation.iter().map(ToString::to_string).collect();
-        if !is_covered {
-            failures.push("no watcher has seen all revisions, so there is no verdict".to_owned());
+    fn judge_commands(&mut self) {
+        for Step { name, error, .. } in &self.commands {
+            if let Some(error) = error {
+                self.failures
+                    .push(format!("the command of --{name} failed: {error}"));
+            }
         }
-        if self.losses != Losses::default() {
-            failures.push("writes or events were lost or repeated".to_owned());
-        }
-        if !self
-            .history
-            .operations
-            .iter()
-            .any(|operation| is_write(operation) && is_done(operation))
-        {
-            failures.push("no write succeeded".to_owned());
+    }
+
+    fn judge_gaps(&mut self, gap_max: Option<Duration>) {
+        let open: Vec<&Gap> = self.gaps.iter().filter(|gap| gap.is_open).collect();
+        let have_writes_stopped = open.iter().any(|gap| gap.stops_all_writes());
+        // A pulled plug stays out, and after Ctrl-C a member has had no time to return.
+        let should_all_serve = self.ending != Ending::Interrupted
+            && self.commands.iter().any(|step| step.name == Action::Heal);
+
+        for gap in open {
+            let since = format!("from {:.3} s", gap.from_s);
+            match &gap.member {
+                None => self.failures.push(format!(
+                    "{} did not recover: the gap {since} is still open at the end",
+                    gap.of
+                )),
+                // No member can serve then, so none is to blame.
+                Some(_) if have_writes_stopped => {}
+                Some(member) => {
+                    let text = format!("{member} never came back: it took no write {since} on");
+                    if should_all_serve {
+                        self.failures.push(text + ", despite --heal");
+                    } else {
+                        self.caveats.push(text);
+                    }
+                }
+            }
         }
 
-        for Step { name, error, .. } in &self.commands {
-            failures.extend(
-                error
-                    .iter()
-                    .map(|error| format!("the command of --{name} failed: {error}")),
-            );
-        }
         for (of, length_s) in &self.longest_gap_s {
             if gap_max.is_some_and(|max| *length_s > max.as_secs_f64()) {
-                failures.push(format!(
+                self.failures.push(format!(
                     "a gap of {length_s:.3} s in {of} exceeds --max-gap"
                 ));
             }
         }
-        failures
     }
-}
 
-fn is_done(operation: &Operation) -> bool {
-    matches!(operation.outcome, Outcome::Done(_))
-}
-
-fn is_write(operation: &Operation) -> bool {
-    matches!(operation.request, Request::Put { .. })
-}
-
-/// Every pause, however short.
-fn gaps(seen: &Observations) -> Vec<Gap> {
-    let answered = |is_chosen: &dyn Fn(&Operation) -> bool| {
-        let chosen = seen
-            .history
-            .operations
-            .iter()
-            .filter(|operation| is_done(operation) && is_chosen(operation));
-        chosen
-            .map(|operation| operation.completed)
-            .collect::<Vec<_>>()
-    };
-    let deliveries = seen
-        .history
-        .watches
-        .iter()
-        .flat_map(|watch| &watch.deliveries);
-    let events = deliveries
-        .filter(|(_, delivery)| matches!(delivery, Delivery::Events(_)))
-        .map(|(at, _)| *at);
-
-    let mut gaps = pauses(WRITES, answered(&is_write), seen.ended);
-    gaps.extend(pauses(
-        READS,
-        answered(&|operation| !is_write(operation)),
-        seen.ended,
-    ));
-    gaps.extend(pauses(EVENTS, events.collect(), seen.ended));
-    // A single member's gaps are the cluster's.
-    if seen.members.len() > 1 {
-        for (member, name) in seen.members.iter().enumerate() {
-            let writes = answered(&|operation| is_write(operation) && operation.member == member);
-            gaps.extend(
-                pauses(WRITES, writes, seen.ended)
-                    .into_iter()
-                    .map(|gap| Gap {
-                        member: Some(name.clone()),
-                        ..gap
-                    }),
-            );
-        }
-    }
-    gaps.extend(seen.polls.iter().flat_map(|polls| outages(polls)));
-    gaps
-}
-
-/// The intervals between `times`, from the first to the end of the run. Before the first lies only
-/// latency.
-fn pauses(of: &'static str, mut times: Vec<Duration>, ended: Duration) -> Vec<Gap> {
-    times.retain(|time| *time < ended);
-    times.sort_unstable();
-    if times.is_empty() {
-        times.push(Duration::ZERO);
-    }
-    times.push(ended);
-
-    let gap = |pair: &[Duration]| {
-        let from_s = pair[0].as_secs_f64();
-        let length_s = (pair[1] - pair[0]).as_secs_f64();
-        Gap {
-            of,
-            member: None,
-            from_s,
-            length_s,
-            is_open: pair[1] == ended,
-        }
-    };
-    times.windows(2).map(gap).collect()
-}
-
-/// From the first to the last of each series of failures, and to the next poll.
-fn outages(polls: &[Poll]) -> Vec<Gap> {
-    let mut sent: Vec<_> = polls
-        .iter()
-        .map(|poll| (poll.sent, poll.error.is_some()))
-        .collect();
-    sent.sort_unstable();
-    let failed: Vec<_> = sent
-        .iter()
-        .filter(|(_, has_failed)| *has_failed)
-        .map(|(at, _)| *at)
-        .collect();
-
-    let gap = |from: Duration, last: Duration| {
-        let next = sent.iter().map(|(at, _)| *at).find(|at| *at > last);
-        let from_s = from.as_secs_f64();
-        let length_s = (next.unwrap_or(last) - from).as_secs_f64();
-        Gap {
-            of: APPLICATION,
-            member: None,
-            from_s,
-            length_s,
-            is_open: next.is_none(),
-        }
-    };
-    // So that an application without failures has a longest gap too.
-    let none = Gap {
-        length_s: 0.0,
-        ..gap(Duration::ZERO, Duration::ZERO)
-    };
-    let series = failed.chunk_by(|one, next| *next - *one < FAILURES_APART);
-    series
-        .map(|series| gap(series[0], series[series.len() - 1]))
-        .chain([none])
-        .collect()
-}
-
-fn puts(deliveries: &[(Duration, Delivery)]) -> impl Iterator<Item = &KeyValue> {
-    let events = deliveries.iter().flat_map(|(_, delivery)| match delivery {
-        Delivery::Events(events) => events.as_slice(),
-        _ => &[],
-    });
-    events.filter_map(|event| match event {
-        Event::Put(kv) => Some(kv),
-        Event::Delete { .. } => None,
-    })
-}
-
-/// The newest revision at which a request has changed a key, or has found one changed.
-pub(super) fn newest_change(history: &History) -> Revision {
-    let changes = history
-        .operations
-        .iter()
-        .filter_map(|operation| match &operation.outcome {
-            Outcome::Done(Response::Written { revision }) => Some(*revision),
-            Outcome::Done(Response::Read { found, .. }) => {
-                found.iter().map(|kv| kv.mod_revision).max()
-            }
-            _ => None,
-        });
-    changes.fold(history.revision, Revision::max)
-}
-
-/// The revisions that a watch has got through.
-fn span(watch: &kontiki_history::Watch) -> std::ops::Range<Revision> {
-    watch.from
-        ..puts(&watch.deliveries)
-            .map(|kv| kv.mod_revision + 1)
-            .fold(watch.from, Revision::max)
-}
-
-/// Whether the watches together have passed every revision that a request has seen.
-fn is_covered(history: &History) -> bool {
-    let mut spans: Vec<_> = history.watches.iter().map(span).collect();
-    spans.sort_unstable_by_key(|span| span.start);
-    let reach = |next: Revision, span: &std::ops::Range<Revision>| {
-        if span.start <= next {
-            next.max(span.end)
+    fn judge_history(&mut self) {
+        let violation = self.violation.iter();
+        if self.verdict == Verdict::Unknown {
+            let why = "no watcher has seen all revisions, so there is no verdict";
+            self.failures.push(why.to_owned());
+            // The checker may object to a correct store if it lacks revisions.
+            self.failures
+                .extend(violation.map(|violation| format!("unconfirmed {violation}")));
         } else {
-            next
+            self.failures.extend(violation.map(ToString::to_string));
         }
-    };
-    spans.iter().fold(history.revision + 1, reach) > newest_change(history)
+
+        if self.losses != Losses::default() {
+            let why = "writes or events were lost or repeated";
+            self.failures.push(why.to_owned());
+        }
+        let mut operations = self.history.operations.iter();
+        if !operations.any(|operation| is_write(operation) && is_done(operation)) {
+            self.failures.push("no write succeeded".to_owned());
+        }
+    }
+
+    fn judge_ending(&mut self) {
+        let (list, why) = match self.ending {
+            Ending::Complete => return,
+            Ending::Interrupted => (&mut self.caveats, "a signal came"),
+            Ending::Unrecovered => (
+                &mut self.failures,
+                "the cluster lacked a leader or a member, so the next --fault did not run",
+            ),
+            Ending::Filling => (
+                &mut self.failures,
+                "the store has used half of what its quota had left",
+            ),
+            Ending::Panicked => (&mut self.failures, "the benchmark has a bug, and panicked"),
+        };
+        list.push(format!(
+            "the run ended early, after {:.1} s: {why}",
+            self.seconds
+        ));
+    }
+
+    /// Says what the run has not shown.
+    fn judge_coverage(&mut self, longest_stall: Duration) {
+        let all = self.faults.len();
+        let unseen = self.faults.iter().filter(|fault| !fault.was_seen).count();
+        let signs = "no gap, no failed request and no change of leader";
+        if all == 0 {
+            self.caveats.push(format!("no fault was seen: {signs}"));
+        } else if unseen == all {
+            self.caveats.push(format!(
+                "no fault was seen: --fault caused {signs}, and did not double the latency"
+            ));
+        } else if unseen > 0 {
+            self.caveats
+                .push(format!("no fault was seen in {unseen} of {all} rounds"));
+        }
+
+        for Missing { name, reason } in &self.missing_members {
+            self.caveats
+                .push(format!("{name} was not measured: {reason}"));
+        }
+        if !longest_stall.is_zero() {
+            self.caveats.push(format!(
+                "the benchmark itself stood still for up to {} and left out requests, so gaps and \
+                 latencies of that length may be its own: this machine is too busy for the load",
+                quantity(longest_stall.as_secs_f64(), "s")
+            ));
+        }
+
+        let is_thin = |row: &&Latency| row.answered > 0 && row.p99_s.is_none();
+        let thin = self.latency.iter().filter(is_thin).count();
+        if thin > 0 {
+            self.caveats.push(format!(
+                "{thin} of {} rows of latency have too few samples for a p99, which takes 100: \
+                 raise --duration or --rate",
+                self.latency.len()
+            ));
+        }
+    }
 }
 
-fn losses(history: &History) -> Losses {
-    let delivered = || {
-        history
-            .watches
-            .iter()
-            .flat_map(|watch| puts(&watch.deliveries))
-    };
-    let applied: BTreeSet<_> = delivered().map(|kv| (kv.value, kv.mod_revision)).collect();
-    let values: BTreeSet<_> = applied.iter().map(|(value, _)| *value).collect();
-    let revisions: BTreeSet<Revision> = applied.iter().map(|(_, revision)| *revision).collect();
-    let spans: Vec<_> = history.watches.iter().map(span).collect();
-
-    let is_lost = |operation: &&Operation| match (&operation.request, &operation.outcome) {
-        (Request::Put { value, .. }, Outcome::Done(Response::Written { revision })) => {
-            // A write counts as lost only if some watch has covered its revision.
-            !values.contains(value) && spans.iter().any(|span| span.contains(revision))
-        }
-        _ => false,
-    };
-    let lost_writes = history.operations.iter().filter(is_lost).count();
-    let mut losses = Losses {
-        lost_writes,
-        repeated_writes: applied.len() - values.len(),
-        ..Losses::default()
-    };
-
-    for (watch, span) in history.watches.iter().zip(spans) {
-        let all: Vec<_> = puts(&watch.deliveries).map(|kv| kv.mod_revision).collect();
-        let due: BTreeSet<Revision> = all
-            .iter()
-            .copied()
-            .filter(|revision| span.contains(revision))
-            .collect();
-        losses.repeated_events += all.len() - due.len();
-        losses.lost_events += revisions.range(span).count() - due.len();
+fn longest(gaps: &[Gap]) -> BTreeMap<&'static str, f64> {
+    let mut longest_s = BTreeMap::new();
+    for gap in gaps.iter().filter(|gap| gap.member.is_none()) {
+        let length_s: &mut f64 = longest_s.entry(gap.of).or_default();
+        *length_s = length_s.max(gap.length_s);
     }
-    losses
+    longest_s
+}
+
+fn failed(history: &History) -> impl Iterator<Item = &Operation> {
+    let operations = history.operations.iter();
+    operations.filter(|operation| !is_done(operation))
+}
+
+fn requests_by_member(seen: &Observations) -> Vec<MemberRequests> {
+    let count = |(member, name): (usize, &String)| {
+        let is_own = |operation: &&Operation| operation.member == member;
+        let errors: Vec<_> = failed(&seen.history).filter(is_own).collect();
+        MemberRequests {
+            member: name.clone(),
+            requests: seen.history.operations.iter().filter(is_own).count(),
+            errors: errors.len(),
+            first_error: errors.first().map(|first| first.outcome.to_string()),
+        }
+    };
+    seen.members.iter().enumerate().map(count).collect()
+}
+
+/// Nobody knows beforehand who will lead, so a threshold cannot name the others.
+fn follower_errors(seen: &Observations, faults: &[Fault]) -> usize {
+    let is_through_leader = |operation: &Operation| {
+        let sent_s = operation.invoked.as_secs_f64();
+        let failed_s = operation.completed.as_secs_f64();
+        let current = faults.iter().rposition(|fault| fault.from_s <= sent_s);
+
+        // A request that is under way when the next fault begins is hit by that one too.
+        let later = faults.iter().skip(current.unwrap_or(0));
+        later
+            .take_while(|fault| fault.from_s <= failed_s)
+            .any(|fault| fault.leader.as_ref() == Some(&seen.members[operation.member]))
+    };
+    let errors = failed(&seen.history);
+    errors.filter(|it| !is_through_leader(it)).count()
 }
 
 #[cfg(test)]
 mod tests {
-    use kontiki_history::{Key, Value, Watch};
+    use kontiki_history::{
+        Delivery, Event, Key, KeyValue, Outcome, Request, Response, Revision, Value, Watch,
+    };
 
     use super::*;
+    use crate::live::observations::Poll;
 
     fn ms(millis: u64) -> Duration {
         Duration::from_millis(millis)
@@ -443,16 +359,13 @@ mod tests {
             revision: 1,
             operations: operations.collect(),
             watches: watches.collect(),
-            replicas: vec![],
+            ..History::default()
         };
-        let (members, ended) = (vec!["m1".to_owned()], ms(1000));
         Observations {
-            members,
-            ended,
+            members: vec!["m1".to_owned()],
+            ended: ms(1000),
             history,
-            elections: vec![],
-            polls: None,
-            steps: vec![],
+            ..Observations::default()
         }
     }
 
@@ -463,9 +376,10 @@ mod tests {
         let findings = Findings::of(observed(&[100, 200, 950], &[ALL]), None);
         assert_eq!(
             (findings.verdict, findings.longest_gap_s["writes"]),
-            ("linearizable", 0.75)
+            (Verdict::Linearizable, 0.75)
         );
-        assert_eq!(findings.failures, [""; 0]);
+        let is_of_writes = |failure: &String| failure.contains("writes");
+        assert!(!findings.failures.iter().any(is_of_writes));
 
         let findings = Findings::of(observed(&[100, 200, 950], &[ALL]), Some(ms(700)));
         assert!(
@@ -506,32 +420,22 @@ mod tests {
                 verdict,
             )
         };
-        assert_eq!(judged(&[&[(1, 10), (3, 30)]]), ([1, 0, 0, 0], "violated"));
+        assert_eq!(
+            judged(&[&[(1, 10), (3, 30)]]),
+            ([1, 0, 0, 0], Verdict::Violated)
+        );
         assert_eq!(
             judged(&[&[(1, 10), (2, 20), (2, 25), (3, 30)]]),
-            ([0, 1, 0, 0], "violated")
+            ([0, 1, 0, 0], Verdict::Violated)
         );
         assert_eq!(
             judged(&[ALL, &[(1, 10), (3, 30)]]),
-            ([0, 0, 1, 0], "violated")
+            ([0, 0, 1, 0], Verdict::Violated)
         );
         assert_eq!(
             judged(&[&[(1, 10), (1, 10), (2, 20), (3, 30)]]),
-            ([0, 0, 0, 1], "violated")
+            ([0, 0, 0, 1], Verdict::Violated)
         );
-        assert_eq!(judged(&[&[(1, 10)]]), ([0; 4], "unknown"));
-    }
-
-    #[test]
-    fn failures_among_successes_are_one_gap_of_the_application() {
-        let polls = (0..100).map(|number| {
-            let has_failed = (10..50).contains(&number) && number % 3 == 1;
-            Poll {
-                sent: ms(100 * number),
-                error: has_failed.then(|| "refused".to_owned()),
-            }
-        });
-        let gap = outages(&Vec::from_iter(polls)).remove(0);
-        assert_eq!((gap.from_s, gap.length_s, gap.is_open), (1.0, 4.0, false));
+        assert_eq!(judged(&[&[(1, 10)]]), ([0; 4], Verdict::Unknown));
     }
 }

@@ -1,21 +1,54 @@
 //! Finds the members of a running cluster, and the endpoints at which this machine reaches them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
-use futures::future::join_all;
+use anyhow::{Context as _, Result, anyhow, ensure};
+use futures::future::{join_all, select_ok};
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use kontiki_etcd_client::locate::{Choice, Store};
+use serde::Serialize;
+use tokio::time::timeout;
 
+use super::load::Room;
 use crate::access::Access;
-use crate::connection;
+use crate::{Program, connection};
+
+/// A member that takes longer to tell its status is left out.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// etcd's, for a store that does not tell its own.
+const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
+const QUOTA_METRIC: &str = "etcd_server_quota_backend_bytes ";
 
 pub(super) struct Members {
     /// Of all members by ID, escaped for a terminal.
-    pub names: BTreeMap<u64, String>,
-    /// One for each voter that answers, with its ID.
-    pub endpoints: Vec<(u64, String)>,
+    names: BTreeMap<u64, String>,
+    /// One for each voter that answers.
+    pub endpoints: Vec<Endpoint>,
+    pub missing: Vec<Missing>,
+    /// The URLs that do not answer.
+    pub silent: Vec<String>,
+}
+
+pub(super) struct Endpoint {
+    pub id: u64,
+    pub url: String,
+    pub room: Room,
+}
+
+/// A voter that gets no clients.
+#[derive(Clone, Serialize)]
+pub(super) struct Missing {
+    pub name: String,
+    pub reason: String,
+}
+
+/// What a URL has led to.
+struct Identity {
+    header: pb::ResponseHeader,
+    room: Room,
 }
 
 impl Members {
@@ -26,69 +59,154 @@ impl Members {
             .cloned()
             .unwrap_or_else(|| format!("{id:x}"))
     }
+
+    /// The names of those that have an endpoint.
+    pub(super) fn reached(&self) -> Vec<String> {
+        let ids = self.endpoints.iter().map(|endpoint| endpoint.id);
+        ids.map(|id| self.name(id)).collect()
+    }
+
+    fn has_endpoint(&self, id: u64) -> bool {
+        self.endpoints.iter().any(|endpoint| endpoint.id == id)
+    }
+}
+
+/// Finds the store. Unlike other commands, it accepts a list of URLs whose first member is frozen.
+pub(super) async fn locate(
+    choice: &Choice,
+    access: &Access,
+    program: Program<'_>,
+) -> Result<Store> {
+    let answering = async {
+        let store = choice.named(access).context("no store is named")?;
+        list(&store.endpoints, access).await.map(|_| store)
+    };
+
+    // Only the second way explains a failure.
+    tokio::select! {
+        Ok(store) = answering => Ok(store),
+        found = choice.require(access, program.stores) => found,
+    }
 }
 
 /// Takes the `given` URLs first, and then those that the members advertise.
 pub(super) async fn find(given: &[String], access: &Access) -> Result<Members> {
-    let mut cluster = ClusterClient::new(connection::connect_to_any(access, given.to_vec()).await?);
-    let list = cluster
-        .member_list(pb::MemberListRequest { linearizable: true })
-        .await;
-    let list = list
-        .map_err(|status| anyhow!("cannot list the members: {}", status.message()))?
-        .into_inner();
-    let cluster_id = list
-        .header
-        .context("the response has no header")?
-        .cluster_id;
+    let list = list(given, access).await?;
+    let header = list.header.context("the response has no header")?;
+    let voters: Vec<_> = list.members.iter().filter(|it| !it.is_learner).collect();
 
-    let advertised = list
-        .members
+    let advertised = voters
         .iter()
         .flat_map(|member| &member.client_ur_ls)
         .filter(|url| !given.contains(url));
     let urls: Vec<_> = given.iter().chain(advertised).collect();
     let answers = join_all(urls.iter().map(|url| identify(url, access))).await;
 
-    // An advertised loopback URL leads to the member on this machine, or to another cluster.
-    let mut endpoints: Vec<(u64, String)> = Vec::new();
-    for (url, answer) in urls.into_iter().zip(answers) {
-        let is_voter = |id| {
-            list.members
-                .iter()
-                .any(|member| member.id == id && !member.is_learner)
-        };
-        match answer {
-            Ok(header) if header.cluster_id == cluster_id && is_voter(header.member_id) => {
-                if endpoints.iter().all(|(id, _)| *id != header.member_id) {
-                    endpoints.push((header.member_id, url.clone()));
-                }
-            }
-            _ if !given.contains(url) => {}
-            Ok(_) => eprintln!("warning: leaving out {url}, which is no voter of this cluster"),
-            Err(error) => eprintln!("warning: leaving out {url}: {error:#}"),
-        }
-    }
-    endpoints
-        .first()
-        .context("no voter of the cluster answers")?;
-
     let names = list
         .members
         .iter()
         .map(|member| (member.id, member.name.escape_debug().to_string()));
-    Ok(Members {
+    let mut members = Members {
         names: names.collect(),
-        endpoints,
+        endpoints: Vec::new(),
+        missing: Vec::new(),
+        silent: Vec::new(),
+    };
+
+    // An advertised loopback URL leads to the member on this machine, or to another cluster.
+    let is_voter = |found: &pb::ResponseHeader| {
+        found.cluster_id == header.cluster_id && voters.iter().any(|it| it.id == found.member_id)
+    };
+    let mut errors = BTreeMap::new();
+    for (url, answer) in urls.into_iter().zip(answers) {
+        match answer {
+            Ok(Identity { header, room }) if is_voter(&header) => {
+                if !members.has_endpoint(header.member_id) {
+                    members.endpoints.push(Endpoint {
+                        id: header.member_id,
+                        url: url.clone(),
+                        room,
+                    });
+                }
+            }
+            Ok(_) if given.contains(url) => {
+                eprintln!("warning: leaving out {url}, which is no voter of this cluster");
+            }
+            Ok(_) => {}
+            Err(error) => {
+                if given.contains(url) {
+                    eprintln!("warning: leaving out {url}: {error:#}");
+                }
+                members.silent.push(url.clone());
+                errors.insert(url, format!("{url}: {}", error.root_cause()));
+            }
+        }
+    }
+    ensure!(
+        !members.endpoints.is_empty(),
+        "no voter of the cluster answers"
+    );
+
+    let missing = |voter: &&pb::Member| {
+        let error = voter.client_ur_ls.iter().find_map(|url| errors.get(url));
+        let otherwise = "none of its URLs leads to it from this machine";
+        Missing {
+            name: members.name(voter.id),
+            reason: error.map_or(otherwise, String::as_str).to_owned(),
+        }
+    };
+    let unreached = voters.iter().filter(|it| !members.has_endpoint(it.id));
+    members.missing = unreached.map(missing).collect();
+    Ok(members)
+}
+
+/// Asks through all URLs at once, so that a silent member delays nothing.
+async fn list(urls: &[String], access: &Access) -> Result<pb::MemberListResponse> {
+    ensure!(!urls.is_empty(), "the list of URLs is empty");
+    let ask = async |url: &String| {
+        let mut cluster = ClusterClient::new(connection::connect(access, url).await?);
+        let request = pb::MemberListRequest { linearizable: true };
+        let list = cluster.member_list(request).await;
+        list.map_err(|status| anyhow!("cannot list the members: {}", status.message()))
+    };
+
+    let (list, _) = select_ok(urls.iter().map(|url| Box::pin(ask(url)))).await?;
+    Ok(list.into_inner())
+}
+
+async fn identify(url: &str, access: &Access) -> Result<Identity> {
+    let asking = async {
+        let mut client = MaintenanceClient::new(connection::connect(access, url).await?);
+        anyhow::Ok(client.status(pb::StatusRequest {}).await?.into_inner())
+    };
+    let status = timeout(STATUS_TIMEOUT, asking).await;
+    let status = status.ok().context("no answer in time")??;
+
+    // etcd tells its quota in the status only from 3.6 on. A negative quota is none.
+    let quota_bytes = match status.db_size_quota {
+        0 => quota_metric(url, access)
+            .await
+            .unwrap_or(QUOTA_BYTES_DEFAULT),
+        told => told,
+    };
+    Ok(Identity {
+        header: status.header.context("the response has no header")?,
+        room: Room {
+            used_bytes: status.db_size,
+            quota_bytes: if quota_bytes < 0 {
+                i64::MAX
+            } else {
+                quota_bytes
+            },
+        },
     })
 }
 
-async fn identify(url: &str, access: &Access) -> Result<pb::ResponseHeader> {
-    let status = MaintenanceClient::new(connection::connect(access, url).await?)
-        .status(pb::StatusRequest {})
-        .await?;
-    status
-        .into_inner()
-        .header
-        .context("the response has no header")
+async fn quota_metric(url: &str, access: &Access) -> Option<i64> {
+    let metrics = access.metrics(url).await.ok()?;
+    let value = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(QUOTA_METRIC))?;
+    let bytes = value.parse::<f64>().ok()? as i64;
+    (bytes != 0).then_some(bytes)
 }

@@ -1,14 +1,18 @@
-//! Tells the findings: as text, as figures, and as a timeline.
+//! Tells the findings: as text and as figures.
 //!
 //! A loaded cluster has dozens of short gaps around the few that matter. So the text merges gaps
 //! that overlap, lists the longest, and counts the rest. The JSON has them all.
 
 use std::fmt::Write as _;
-use std::time::Duration;
 
-use super::findings::{APPLICATION, EVENTS, Findings, GAP_LISTED_MIN, Gap, Losses, READS, WRITES};
+use kontiki_rules::text::escaped;
+
+use super::findings::{Findings, Verdict};
+use super::gaps::{APPLICATION, EVENTS, GAP_LISTED_MIN, Gap, READS, WRITES};
+use super::latency::{Latency, Phase};
+use super::losses::Losses;
 use crate::report::figures::{Figures, Measure, PossibleFigure};
-use crate::timeline::{Band, Chart, Leadership};
+use crate::table;
 use crate::units::quantity;
 
 const OUTAGES_LISTED_MAX: usize = 5;
@@ -16,20 +20,80 @@ const OUTAGES_LISTED_MAX: usize = 5;
 const LONGEST_GAP: Measure = Measure::cost("longest-gap", "s");
 const FAILED: Measure = Measure::cost("failed", "");
 const CHANGES: Measure = Measure::cost("changes", "");
+const GAP: Measure = Measure::cost("gap", "s");
+const LATENCIES: [Measure; 3] = [
+    Measure::cost("p50", "s"),
+    Measure::cost("p99", "s"),
+    Measure::cost("max", "s"),
+];
 const REQUESTS: &str = "requests";
+const FOLLOWERS: &str = "followers";
 const LEADER: &str = "leader";
+const FAULT: &str = "fault";
+
+/// The columns of the table of latencies. Those from [`LATENCY_WORDS`] on hold numbers.
+const LATENCY_TITLES: [&str; 8] = ["through", "", "", "answered", "failed", "p50", "p99", "max"];
+pub(super) const LATENCY_WORDS: usize = 3;
 
 /// Returns the figures that a run can have.
-pub(super) fn possible_figures(has_application: bool) -> Vec<PossibleFigure> {
+pub(super) fn possible_figures(members: &[String], has_application: bool) -> Vec<PossibleFigure> {
     let mut all = [WRITES, READS, EVENTS].map(|of| (of, LONGEST_GAP)).to_vec();
-    all.extend([(REQUESTS, FAILED), (LEADER, CHANGES)]);
+    all.extend([
+        (REQUESTS, FAILED),
+        (FOLLOWERS, FAILED),
+        (LEADER, CHANGES),
+        (FAULT, GAP),
+    ]);
     if has_application {
         all.extend([(APPLICATION, LONGEST_GAP), (APPLICATION, FAILED)]);
     }
-
-    all.into_iter()
+    let mut all: Vec<_> = all
+        .into_iter()
         .map(|(of, measure)| measure.possible_for(subject(of)))
-        .collect()
+        .collect();
+
+    all.extend(
+        members
+            .iter()
+            .map(|name| FAILED.possible_for(&member_subject(name))),
+    );
+    for of in [WRITES, READS] {
+        for phase in Phase::ALL {
+            all.extend(LATENCIES.map(|measure| measure.possible_for(&phase_subject(of, phase))));
+        }
+    }
+    all
+}
+
+/// The prefix keeps a member from taking the name of another figure.
+fn member_subject(name: &str) -> String {
+    format!("member {name}")
+}
+
+fn phase_subject(of: &str, phase: Phase) -> String {
+    format!("{of} {phase}")
+}
+
+impl Latency {
+    /// In the order of [`LATENCIES`].
+    fn values_s(&self) -> [Option<f64>; 3] {
+        [self.p50_s, self.p99_s, self.max_s]
+    }
+
+    fn cells(&self) -> [String; 8] {
+        let shown = |value_s: Option<f64>| value_s.map_or("-".to_owned(), |it| quantity(it, "s"));
+        let [p50, p99, max] = self.values_s().map(shown);
+        [
+            self.member.as_deref().unwrap_or("all").to_owned(),
+            self.of.to_owned(),
+            self.phase.to_string(),
+            self.answered.to_string(),
+            self.failed.to_string(),
+            p50,
+            p99,
+            max,
+        ]
+    }
 }
 
 fn subject(of: &str) -> &str {
@@ -91,7 +155,7 @@ fn gap_text(gap: &Gap) -> String {
 fn outages(gaps: &[Gap]) -> Vec<Outage<'_>> {
     let mut outages: Vec<Outage> = Vec::new();
     for gap in gaps.iter().filter(|gap| gap.member.is_none()) {
-        let until_s = gap.from_s + gap.length_s;
+        let until_s = gap.until_s();
         match outages.last_mut().filter(|last| gap.from_s < last.until_s) {
             Some(last) => {
                 last.until_s = last.until_s.max(until_s);
@@ -155,7 +219,7 @@ fn gap_lines(gaps: &[Gap], members: &[String]) -> GapLines {
 impl Findings {
     pub(super) fn figures(&self, server: &str) -> Figures {
         let mut figures = Figures::default();
-        let mut add = |of, measure, value| figures.add(server, subject(of), measure, value);
+        let mut add = |of: &str, measure, value| figures.add(server, subject(of), measure, value);
         for (of, length_s) in self.longest_gaps() {
             add(of, LONGEST_GAP, length_s);
         }
@@ -164,7 +228,23 @@ impl Findings {
             add(APPLICATION, FAILED, self.application_errors as f64);
         }
         add(REQUESTS, FAILED, self.errors as f64);
+        add(FOLLOWERS, FAILED, self.follower_errors as f64);
+        for own in &self.requests_by_member {
+            add(&member_subject(&own.member), FAILED, own.errors as f64);
+        }
+
         add(LEADER, CHANGES, self.leader_changes() as f64);
+        for fault in &self.faults {
+            add(FAULT, GAP, fault.longest_gap_s);
+        }
+
+        for row in self.latency.iter().filter(|row| row.member.is_none()) {
+            for (measure, value_s) in LATENCIES.into_iter().zip(row.values_s()) {
+                if let Some(value_s) = value_s {
+                    add(&phase_subject(row.of, row.phase), measure, value_s);
+                }
+            }
+        }
         figures
     }
 
@@ -179,11 +259,29 @@ impl Findings {
         self.leaders.len().saturating_sub(1)
     }
 
+    /// A terminal shows the end, so the verdict comes last.
     pub(super) fn text(&self) -> String {
-        let GapLines { listed, remark } = gap_lines(&self.gaps, &self.members);
+        let latency = table::columns(self.latency_table(), LATENCY_WORDS..LATENCY_TITLES.len());
+        format!(
+            "{}\n{latency}\n{}{}",
+            self.course(),
+            self.totals(),
+            self.conclusion()
+        )
+    }
+
+    /// The first row has the titles.
+    pub(super) fn latency_table(&self) -> impl Iterator<Item = [String; 8]> {
+        let rows = self.latency.iter().map(Latency::cells);
+        std::iter::once(LATENCY_TITLES.map(str::to_owned)).chain(rows)
+    }
+
+    /// The commands, gaps and elections in their order.
+    pub(super) fn course(&self) -> String {
+        let listed = gap_lines(&self.gaps, &self.members).listed;
         let commands = self.commands.iter().map(|step| Line {
             at_s: step.at_s,
-            text: step.name.to_owned(),
+            text: step.name.to_string(),
         });
         let elections = self.leaders.iter().map(|election| Line {
             at_s: election.at_s,
@@ -200,13 +298,38 @@ impl Findings {
         for line in lines {
             let _ = writeln!(text, "{:8.3} s  {}", line.at_s, line.text);
         }
+        text
+    }
 
+    pub(super) fn totals(&self) -> String {
         let named = |(of, length_s)| format!("{of} {}", quantity(length_s, "s"));
         let longest: Vec<String> = self.longest_gaps().map(named).collect();
-        let _ = writeln!(text, "\nlongest gap: {}", longest.join(", "));
+        let mut text = format!("longest gap: {}\n", longest.join(", "));
+
+        if self.faults.len() > 1 {
+            let each = self.faults.iter().map(|it| quantity(it.longest_gap_s, "s"));
+            let each: Vec<String> = each.collect();
+            let _ = writeln!(text, "gap in writes of each fault: {}", each.join(", "));
+        }
+        let remark = gap_lines(&self.gaps, &self.members).remark;
         text.extend(remark.map(|remark| remark + "\n"));
 
         text + &self.counts() + &self.verdict_text()
+    }
+
+    /// Whether the run has passed, and what limits that. Thresholds are judged later.
+    pub(super) fn conclusion(&self) -> String {
+        let mut text = String::new();
+        if self.failures.is_empty() {
+            text += "passed its checks: nothing was lost or repeated, and the cluster serves at the end\n";
+        }
+        for failure in &self.failures {
+            let _ = writeln!(text, "FAILED: {}", escaped(failure));
+        }
+        for caveat in &self.caveats {
+            let _ = writeln!(text, "note: {}", escaped(caveat));
+        }
+        text
     }
 
     fn counts(&self) -> String {
@@ -216,6 +339,18 @@ impl Findings {
             "requests: {}, of which {} failed",
             self.requests, self.errors
         );
+        for own in &self.requests_by_member {
+            if let Some(error) = &own.first_error {
+                let _ = writeln!(
+                    text,
+                    "  through {}: {} of {}, first {}",
+                    own.member,
+                    own.errors,
+                    own.requests,
+                    error.escape_debug()
+                );
+            }
+        }
         if self.application_requests > 0 {
             let _ = writeln!(
                 text,
@@ -223,7 +358,7 @@ impl Findings {
                 self.application_requests, self.application_errors
             );
         }
-        if let Some(error) = &self.first_error {
+        if let Some(error) = self.first_error.as_ref().filter(|_| self.errors == 0) {
             let _ = writeln!(text, "first error: {}", error.escape_debug());
         }
 
@@ -245,7 +380,12 @@ impl Findings {
     }
 
     fn verdict_text(&self) -> String {
-        let mut text = format!("verdict: {}\n", self.verdict);
+        let verdict = match self.verdict {
+            Verdict::Linearizable => "linearizable",
+            Verdict::Violated => "violated",
+            Verdict::Unknown => "unknown",
+        };
+        let mut text = format!("verdict: {verdict}\n");
         if let Some(violation) = &self.violation {
             let _ = writeln!(
                 text,
@@ -256,78 +396,6 @@ impl Findings {
             }
         }
         text
-    }
-
-    pub(super) fn chart(&self) -> Chart<'_> {
-        let mut lanes = self.members.clone();
-        let faults = self
-            .gaps
-            .iter()
-            .map(|gap| Band {
-                lane: self.lane_of(gap, &mut lanes),
-                label: self.label_of(gap),
-                from: Duration::from_secs_f64(gap.from_s),
-                until: Duration::from_secs_f64(gap.from_s + gap.length_s),
-            })
-            .collect();
-
-        Chart {
-            title: "Timeline",
-            summary: String::new(),
-            verdict: self.text(),
-            has_passed: self.failures.is_empty(),
-            lanes,
-            faults,
-            leaders: self.leaderships(),
-            history: &self.history,
-            violation: self.violation.as_ref(),
-        }
-    }
-
-    /// Returns the lane of the gap's member. Any other gap has the lane of what it interrupts,
-    /// which is added to `lanes` at its first use.
-    fn lane_of(&self, gap: &Gap, lanes: &mut Vec<String>) -> usize {
-        let of_member = gap.member.as_ref().and_then(|name| self.member_lane(name));
-        let known = of_member.or_else(|| lanes.iter().position(|lane| lane == gap.of));
-
-        known.unwrap_or_else(|| {
-            lanes.push(gap.of.to_owned());
-            lanes.len() - 1
-        })
-    }
-
-    fn member_lane(&self, name: &str) -> Option<usize> {
-        self.members.iter().position(|member| member == name)
-    }
-
-    /// Labels only the longest gap of its kind, because labels of all gaps would cover each other.
-    fn label_of(&self, gap: &Gap) -> String {
-        let is_longer = |other: &Gap| {
-            other.of == gap.of && other.member == gap.member && other.length_s > gap.length_s
-        };
-
-        if self.gaps.iter().any(is_longer) {
-            return String::new();
-        }
-        format!("gap of {}", quantity(gap.length_s, "s"))
-    }
-
-    /// A member leads until the next election, or the end of the run.
-    fn leaderships(&self) -> Vec<Leadership> {
-        let later = self.leaders.iter().skip(1);
-        let ends_s = later.map(|next| next.at_s).chain([self.seconds]);
-
-        self.leaders
-            .iter()
-            .zip(ends_s)
-            .filter_map(|(election, until_s)| {
-                Some(Leadership {
-                    member: self.member_lane(&election.leader)?,
-                    from: Duration::from_secs_f64(election.at_s),
-                    until: Duration::from_secs_f64(until_s.max(election.at_s)),
-                })
-            })
-            .collect()
     }
 }
 
