@@ -95,6 +95,7 @@ const SLOW: &[&str] = &[
     "control/controllers/kontiki_controllers extremes::",
     "e2e program::bench::",
     "e2e program::bench_verify::",
+    "e2e program::bench_failover::",
     "e2e program::hostile_clients::",
     "e2e program::memory::",
     "e2e store::heavy_requests::",
@@ -212,6 +213,8 @@ const ALONE: &[&str] = &[
     // Its fixed rate of puts is more than a debug cluster sustains beside the floods of other
     // tests.
     "e2e program::bench::every_load_",
+    "e2e program::bench_failover::verdicts::a_quiet_run_",
+    "e2e program::bench_failover::verdicts::a_repeated_delay_",
     "e2e store::rolling_restart::",
     "e2e store::stalls::a_stall_",
     "e2e store::stalls::timeouts_",
