@@ -22,8 +22,8 @@ use tonic::transport::Channel;
 
 use crate::support::store::StoreCluster;
 
-/// What `delay-Put` adds.
-pub const DELAY: Duration = Duration::from_millis(150);
+/// What `delay-Put` adds, far more than a write takes on a busy machine.
+pub const DELAY: Duration = Duration::from_secs(1);
 /// A flag and a length precede each gRPC message.
 const PREFIX_BYTES: usize = 5;
 

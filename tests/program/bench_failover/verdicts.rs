@@ -127,6 +127,12 @@ async fn a_killed_leader_is_named_and_its_errors_are_counted_apart() {
     let of_leader = count(&format!("member-{leader}"));
     assert!(of_leader > 0.0);
     assert_eq!(count("followers"), count("requests") - of_leader);
+
+    let mut before = run
+        .list("latency")
+        .iter()
+        .filter(|row| row["phase"] == "before");
+    assert!(before.all(|row| row["failed"] == 0), "{}", run.said());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -310,7 +316,11 @@ async fn a_repeated_delay_shows_in_the_latency_of_its_member_and_its_phase() {
 
     let asked = 2.0 * 2.0 * 30.0 * run.results["seconds"].as_f64().unwrap();
     let sent = run.results["requests"].as_f64().unwrap();
-    assert!((0.8..1.05).contains(&(sent / asked)), "{sent} of {asked}");
+    let has_stalled = run.has("caveats", "stood still");
+    assert!(
+        sent < 1.05 * asked && (sent > 0.95 * asked || has_stalled),
+        "{sent} of {asked}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,7 @@
 //! Divides a run at its faults, and sums up the requests before, during and after them.
 //!
-//! A request belongs to the phase in which it was sent. A failed request has no latency, so each
-//! row also counts those.
+//! A request belongs to a fault if it was under way at any time of it, so the requests that a fault
+//! catches do not spoil the time before. A failed request has no latency, so each row counts those.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -58,10 +58,16 @@ pub(super) struct Latency {
 impl Phase {
     pub(super) const ALL: [Self; 3] = [Self::Before, Self::During, Self::After];
 
-    fn at(time_s: f64, faults: &[Fault]) -> Self {
-        match faults.iter().rfind(|fault| fault.began_s <= time_s) {
-            Some(fault) if time_s > fault.until_s => Self::After,
-            Some(fault) if time_s >= fault.from_s => Self::During,
+    fn of(operation: &Operation, faults: &[Fault]) -> Self {
+        let sent_s = operation.invoked.as_secs_f64();
+        let ended_s = operation.completed.as_secs_f64();
+        let is_hit = |fault: &Fault| sent_s <= fault.until_s && ended_s >= fault.from_s;
+        if faults.iter().any(is_hit) {
+            return Self::During;
+        }
+
+        match faults.iter().rfind(|fault| fault.began_s <= sent_s) {
+            Some(fault) if sent_s > fault.until_s => Self::After,
             _ => Self::Before,
         }
     }
@@ -210,7 +216,7 @@ pub(super) fn rows(seen: &Observations, faults: &[Fault]) -> Vec<Latency> {
         let row = |member| Row {
             member,
             is_read: !is_write(operation),
-            phase: Phase::at(operation.invoked.as_secs_f64(), faults),
+            phase: Phase::of(operation, faults),
         };
         rows.entry(row(None)).or_default().push(operation);
         if seen.members.len() > 1 {
@@ -252,7 +258,49 @@ fn percentile(sorted: &[f64], percent: usize) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use kontiki_history::{Key, Outcome, Request, Response, Value};
+
     use super::*;
+    use crate::live::observations::{Action, Round, Step};
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// A write starts every 100 ms. It takes 10 ms, and `during` from the fault at one second on.
+    fn is_seen(during: Duration) -> bool {
+        let write = |number: u32| Operation {
+            client: 0,
+            member: 0,
+            invoked: 100 * MS * number,
+            completed: 100 * MS * number + if number < 10 { 10 * MS } else { during },
+            request: Request::Put {
+                key: Key(0),
+                value: Value(number.into()),
+                lease: None,
+            },
+            outcome: Outcome::Done(Response::Written {
+                revision: number.into(),
+            }),
+        };
+        let mut seen = Observations::default();
+        seen.members.push("m0".to_owned());
+        seen.history.operations.extend((0..20).map(write));
+        seen.rounds.push(Round {
+            began_s: 0.0,
+            leader: "m0".to_owned(),
+            fault: Step::new(Action::Fault, 1000 * MS),
+            heal: None,
+        });
+
+        faults(&seen, &[])[0].was_seen
+    }
+
+    #[test]
+    fn a_fault_that_only_doubles_the_latency_is_seen() {
+        assert!(is_seen(25 * MS));
+        assert!(!is_seen(15 * MS));
+    }
 
     #[test]
     fn a_percentile_needs_a_sample_beyond_it() {

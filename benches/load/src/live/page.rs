@@ -11,9 +11,9 @@ use crate::report::page::{escaped, paragraph, section};
 use crate::timeline::{self, Band, Chart, Leadership, Mark};
 use crate::units::quantity;
 
-const PHASES: &str = "A request counts where it was sent. A fault lasts from the start of --fault \
-    to the end of --heal or of its round; without commands, from the first sign of trouble to the \
-    last. Failed requests have no latency.";
+const PHASES: &str = "A fault lasts from the start of --fault to the end of --heal or of its round; \
+    without commands, from the first sign of trouble to the last. \"During\" has the requests that \
+    were under way in that time. Failed requests have no latency.";
 
 pub(super) fn sections(findings: &Findings) -> String {
     let marks = findings.commands.iter().map(|step| Mark {
