@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, bail};
 use futures::FutureExt as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// `timeout` and a terminal that closes send their signal twice, once to the process and once to its
-/// group.
+/// `timeout` and a terminal that closes send their signal twice, once to the process and once to
+/// its group.
 const ECHO_TIME: Duration = Duration::from_millis(500);
 
 pub(crate) struct Signals {
