@@ -10,6 +10,7 @@ from typing import Any
 Results = dict[str, Any]
 
 VERDICTS = {"better": "better", "worse": "**worse**", "not-shown": "within the noise"}
+DOUBTS = {"too-few-pairs": "too few pairs", "too-few-samples": "too few samples", "too-noisy": "too noisy to tell"}
 FAULTS = {"kill": "kill -9", "term": "SIGTERM", "stop": "SIGSTOP"}
 
 # A row's title, the name of its results, its load and its measure.
@@ -159,7 +160,8 @@ def cells(results: dict[str, Results], source: Source) -> list[str]:
 
 def verdict(results: dict[str, Results], source: Source) -> str:
     _, name, load, measure = source
-    return VERDICTS[find(results[name], load, measure)["verdict"]]
+    row = find(results[name], load, measure)
+    return DOUBTS[row["doubt"]] if row.get("doubt") else VERDICTS[row["verdict"]]
 
 
 def quantity(value: float, unit: str) -> str:
