@@ -36,7 +36,7 @@ const BUGS: &[Bug] = &[
     bug("14370", "3.5.4", "3.5.5", "--faults=stall,kill --workloads=general --members=1", INCONSISTENCY),
     bug("14685", "3.5.5", "3.5.7", "--faults=defragment,kill --workloads=general", INCONSISTENCY),
     bug("15220", "3.5.7", "3.5.12", "", &["early-progress"]),
-    bug("15271", "3.5.7", "3.5.12", "", &["repeated-events"]),
+    bug("15271", "3.5.7", "3.5.12", "--faults=lag --workloads=writes", &["repeated-events"]),
     bug("17529", "3.5.12", "3.5.15", "", &["skipped-events"]),
     bug("18089", "3.5.15", "3.5.21", "", &["skipped-compact-revision"]),
     bug("18667", "3.5.23", "3.7.4", "", &["aborted-read"]),
