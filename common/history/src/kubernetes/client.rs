@@ -44,6 +44,7 @@ pub struct Watching<B> {
     unread: BytesMut,
     /// The objects so far, while initial events arrive.
     initial: Option<Vec<Object>>,
+    has_expired: bool,
 }
 
 impl<S: Server> Client<S> {
@@ -78,6 +79,7 @@ impl<S: Server> Client<S> {
             body: response.into_body(),
             unread: BytesMut::new(),
             initial: after.is_none().then(Vec::new),
+            has_expired: false,
         })
     }
 
@@ -159,6 +161,10 @@ impl<B: http_body::Body<Data = Bytes> + Unpin> Watching<B> {
             let malformed = || Delivery::Malformed(String::from_utf8_lossy(&text).into_owned());
 
             match (wire::line(&text), &mut self.initial) {
+                (Some(Line::Expired), _) => {
+                    self.has_expired = true;
+                    return None;
+                }
                 (Some(Line::Error), _) => return None,
                 (Some(Line::Foreign), _) => {}
                 (Some(Line::Delivery(delivery)), None) => return Some(delivery),
@@ -178,6 +184,11 @@ impl<B: http_body::Body<Data = Bytes> + Unpin> Watching<B> {
                 }
             }
         }
+    }
+
+    /// Whether the watch has ended because the server no longer has the changes that it needs.
+    pub fn has_expired(&self) -> bool {
+        self.has_expired
     }
 
     async fn next_line(&mut self) -> Option<BytesMut> {

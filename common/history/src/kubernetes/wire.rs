@@ -13,6 +13,8 @@ use super::{
     ResourceVersion, Response, Uid,
 };
 
+const GONE: u16 = 410;
+
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
@@ -32,6 +34,8 @@ pub(super) enum Line {
     InitialEventsEnd(ResourceVersion),
     /// An event of an object that is not the run's.
     Foreign,
+    /// The server no longer has the changes that the watch needs.
+    Expired,
     Error,
 }
 
@@ -199,6 +203,7 @@ pub(super) fn line(text: &[u8]) -> Option<Line> {
         "DELETED" => EventType::Deleted,
         "BOOKMARK" if ends_initial => return version(body).map(Line::InitialEventsEnd),
         "BOOKMARK" => return Some(Line::Delivery(Delivery::Bookmark(version(body)?))),
+        "ERROR" if body["code"] == GONE => return Some(Line::Expired),
         "ERROR" => return Some(Line::Error),
         _ => return None,
     };
