@@ -12,6 +12,7 @@ use crate::netns::{Link, Network};
 
 /// Of a member with its own network.
 pub(crate) const PEER_PORT: u16 = 2380;
+const PORTS_PER_MEMBER: usize = 3;
 
 pub(crate) enum Isolation {
     Shared,
@@ -24,6 +25,8 @@ pub(crate) enum Isolation {
 pub(crate) struct Site {
     pub clients: SocketAddr,
     pub peers: SocketAddr,
+    /// Of the Kubernetes API, if the member has one.
+    pub api: SocketAddr,
     pub data_dir: PathBuf,
     pub link: Option<Link>,
     pub disk: Option<Disk>,
@@ -42,9 +45,9 @@ impl Isolation {
     /// Sets up `count` members with their data below `dir`.
     pub(crate) fn sites(&mut self, dir: &Path, count: usize) -> Result<Vec<Site>> {
         let ports = match self {
-            Self::Networks(_) | Self::NetworksAndDisks(_) => [2379, PEER_PORT].repeat(count),
+            Self::Networks(_) | Self::NetworksAndDisks(_) => [2379, PEER_PORT, 6443].repeat(count),
             Self::Shared | Self::Disks => {
-                free_ports(2 * count).context("cannot find free ports")?
+                free_ports(PORTS_PER_MEMBER * count).context("cannot find free ports")?
             }
         };
 
@@ -75,12 +78,17 @@ impl Isolation {
             Ok(Site {
                 clients: at(ports[0]),
                 peers: at(ports[1]),
+                api: at(ports[2]),
                 data_dir,
                 link,
                 disk,
             })
         };
-        ports.chunks(2).enumerate().map(site).collect()
+        ports
+            .chunks(PORTS_PER_MEMBER)
+            .enumerate()
+            .map(site)
+            .collect()
     }
 }
 

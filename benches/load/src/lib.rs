@@ -18,6 +18,7 @@ extern crate kontiki_output;
 #[macro_use]
 mod output;
 
+pub mod api_load;
 mod clean_up;
 mod clock;
 mod compare;

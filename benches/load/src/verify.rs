@@ -6,9 +6,12 @@
 //! store's simulator judges its histories with the same checker. The seed repeats the schedule and
 //! the mix of requests, but not their timing.
 
+mod api;
 mod clients;
 mod episode;
 mod faults;
+mod leaders;
+mod recording;
 mod round;
 mod schedule;
 mod store;
@@ -17,7 +20,7 @@ mod verdict;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use kontiki_encodings::duration;
 use serde::Serialize;
 
@@ -47,6 +50,12 @@ pub(crate) struct Arguments {
     /// Verify this program of Kontiki, such as another release [default: this one].
     #[arg(long, value_name = "FILE")]
     kontiki_bin: Option<PathBuf>,
+    /// Verify the Kubernetes API instead of the store.
+    #[arg(long, conflicts_with_all = ["workloads", "serializable"])]
+    api: bool,
+    /// With --api: this kube-apiserver runs beside each member of --etcd-bin.
+    #[arg(long, value_name = "FILE", requires_all = ["api", "etcd_bin"])]
+    apiserver_bin: Option<PathBuf>,
     /// Data directory of the members [default: the temporary directory].
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -108,7 +117,11 @@ pub(crate) fn run(arguments: &Arguments, version: &str) -> Result<()> {
         for program in &programs {
             let plans = schedule::draw(&faults, members, arguments.duration, seed);
             run.verify(plans, async |plan| {
-                store::round(arguments, program, plan).await
+                if arguments.api {
+                    api::round(arguments, program, plan).await
+                } else {
+                    store::round(arguments, program, plan).await
+                }
             })
             .await?;
         }
@@ -126,7 +139,19 @@ impl Arguments {
             None => Some(Program::own()?),
         };
         let etcd = self.etcd_bin.as_deref().map(Program::etcd);
-        Ok(kontiki.into_iter().chain(etcd).collect())
+        if !self.api {
+            return Ok(kontiki.into_iter().chain(etcd).collect());
+        }
+
+        let upstream = match (etcd, &self.apiserver_bin) {
+            (Some(etcd), Some(path)) => Some(etcd.with_kube_apiserver(path)),
+            (Some(_), None) => {
+                bail!("etcd serves no Kubernetes API: --api with --etcd-bin needs --apiserver-bin")
+            }
+            (None, _) => None,
+        };
+        let kontiki = kontiki.map(Program::with_embedded_api);
+        Ok(kontiki.into_iter().chain(upstream).collect())
     }
 }
 

@@ -7,7 +7,6 @@
 #![allow(clippy::disallowed_methods, reason = "tests do I/O")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-pub mod api_load;
 pub mod dev;
 mod etcdctl;
 pub mod images;

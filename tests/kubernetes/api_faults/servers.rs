@@ -9,8 +9,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use tokio::time::sleep;
 
-use super::{ROUND_TIME_MAX, SERVERS, milliseconds, rounds};
-use crate::support::api_load::ApiLoad;
+use super::tally::Tally;
+use super::{ROUND_TIME_MAX, SERVERS, milliseconds, rounds, start_load, verify};
 use crate::support::dev::Dev;
 use crate::support::{succeed, text};
 
@@ -34,7 +34,7 @@ async fn round(seed: u64) {
     for name in &names {
         configs.push(dev.client_config(Some(name)).await);
     }
-    let load = ApiLoad::start(configs, seed).await;
+    let load = start_load(configs, seed).await;
 
     let start = Instant::now();
     let mut resets = 0;
@@ -57,7 +57,7 @@ async fn round(seed: u64) {
         dev.restart(&leader);
         await_ready(&dev, &leader).await;
 
-        let shortfall = load.tally().shortfall();
+        let shortfall = load.inspect(Tally::of).shortfall();
         if (shortfall.is_none() && kills >= KILLS_MIN) || start.elapsed() > ROUND_TIME_MAX {
             break shortfall;
         }
@@ -66,7 +66,7 @@ async fn round(seed: u64) {
     println!(
         "faults: {resets} connections reset, {kills} losses of packets, {kills} leaders killed"
     );
-    println!("history: {}", load.verify().await);
+    println!("history: {}", verify(load).await);
     assert_eq!(shortfall, None, "the round has exercised too little");
     assert!(resets > 0, "this kernel has reset no connection");
     dev.stop();

@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::link::{Faults, Link, Outage};
-use super::{ROUND_TIME_MAX, SERVERS, milliseconds, rounds};
-use crate::support::api_load::ApiLoad;
+use super::tally::Tally;
+use super::{ROUND_TIME_MAX, SERVERS, milliseconds, rounds, start_load, verify};
 use crate::support::store::{StoreCluster, etcd, kontiki_store};
 
 /// Every fourth round has an outage that outlasts a server's patience with its store.
@@ -57,7 +57,7 @@ async fn round(seed: u64, store: Command) {
         links.push(link);
     }
 
-    let mut load = ApiLoad::start(configs, seed).await;
+    let mut load = start_load(configs, seed).await;
     let start = Instant::now();
     faults.start(random.random_range(0.05..0.25));
     let mut script = Script {
@@ -71,7 +71,10 @@ async fn round(seed: u64, store: Command) {
     }
     let shortfall = loop {
         script.short_outages().await;
-        let shortfall = load.tally().shortfall().or_else(|| faults.shortfall());
+        let shortfall = load
+            .inspect(Tally::of)
+            .shortfall()
+            .or_else(|| faults.shortfall());
         if shortfall.is_none() || start.elapsed() > ROUND_TIME_MAX {
             break shortfall;
         }
@@ -79,11 +82,11 @@ async fn round(seed: u64, store: Command) {
 
     // A late commit after the end of the history would go unjudged.
     faults.stop();
-    load.stop().await;
+    load.stop_sending().await;
     faults.await_deliveries().await;
 
     println!("faults: {faults}");
-    println!("history: {}", load.verify().await);
+    println!("history: {}", verify(load).await);
     assert_eq!(shortfall, None, "the round has exercised too little");
 
     for server in servers {

@@ -1,5 +1,7 @@
 //! Starts clusters of Kontiki or etcd on this machine.
 
+mod api;
+
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -7,7 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tempfile::TempDir;
+use tokio::process::Child;
 
+use self::api::Api;
 use super::member::{Member, spawn};
 use super::{Description, START_TIMEOUT, Server};
 use crate::access::Access;
@@ -42,6 +46,7 @@ pub(crate) struct Program {
     pub path: PathBuf,
     /// The subcommand, and flags that all members get.
     pub words: Vec<OsString>,
+    api: Api,
 }
 
 impl Program {
@@ -58,6 +63,7 @@ impl Program {
             name: Self::KONTIKI,
             path: path.to_owned(),
             words: vec!["store".into()],
+            api: Api::None,
         }
     }
 
@@ -66,11 +72,16 @@ impl Program {
             name: "etcd",
             path: path.to_owned(),
             words: Vec::new(),
+            api: Api::None,
         }
     }
 }
 
 pub(crate) struct Servers {
+    /// Each with its log.
+    kube_apiservers: Vec<(Child, PathBuf)>,
+    /// Of the members of the cluster that was started last.
+    api_addresses: Vec<SocketAddr>,
     servers: Vec<Server>,
     shape: Shape,
     isolation: Isolation,
@@ -83,6 +94,8 @@ pub(crate) struct Servers {
 impl Servers {
     pub(crate) fn running(servers: Vec<Server>) -> Self {
         Self {
+            kube_apiservers: Vec::new(),
+            api_addresses: Vec::new(),
             servers,
             shape: Shape::USUAL,
             isolation: Isolation::Shared,
@@ -150,6 +163,8 @@ impl Servers {
                 .context("cannot use the temporary directory")?,
         };
         Ok(Self {
+            kube_apiservers: Vec::new(),
+            api_addresses: Vec::new(),
             servers: Vec::new(),
             shape: Shape::USUAL,
             isolation,
@@ -168,6 +183,7 @@ impl Servers {
             .join(name);
         std::fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let sites = self.isolation.sites(&dir, self.shape.members)?;
+        self.api_addresses = sites.iter().map(|site| site.api).collect();
 
         let url = |address: SocketAddr| format!("http://{address}");
         let endpoints: Vec<String> = sites.iter().map(|site| url(site.clients)).collect();
@@ -189,6 +205,7 @@ impl Servers {
             Site {
                 clients,
                 peers,
+                api,
                 data_dir,
                 link,
                 disk,
@@ -212,6 +229,7 @@ impl Servers {
                 ("initial-cluster", cluster.join(",")),
                 ("quota-backend-bytes", self.shape.quota_bytes.to_string()),
             ]));
+            arguments.extend(words(&program.api.member_flags(api, &dir)));
 
             let log = dir.join(format!("m{i}.log"));
             let child = spawn(
@@ -292,7 +310,11 @@ impl Servers {
             .servers
             .iter_mut()
             .flat_map(|server| &mut server.members);
-        let ended = members.map(|member| member.child.kill());
+        let kube_apiservers = self.kube_apiservers.iter_mut().map(|(child, _)| child);
+        let children = members
+            .map(|member| &mut member.child)
+            .chain(kube_apiservers);
+        let ended = children.map(Child::kill);
         futures::future::try_join_all(ended)
             .await
             .context("cannot stop a member")?;

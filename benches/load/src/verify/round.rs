@@ -1,10 +1,9 @@
 //! What happened to one cluster, and what the checker finds in it.
 
-use std::fmt::Write as _;
-
-use kontiki_history::{History, Outcome, Violation};
+use kontiki_history::Violation;
 
 use super::episode::Injected;
+use super::recording::Recording;
 use crate::servers::Description;
 use crate::timeline::{self, Band, Chart, Leadership};
 
@@ -16,7 +15,7 @@ pub(super) struct Round {
     pub seed: u64,
     /// What sets the round apart from others, such as its workload.
     pub setting: String,
-    pub history: History,
+    pub history: Recording,
     pub faults: Vec<Injected>,
     pub leaders: Vec<Leadership>,
     /// Why the round ended early, such as a cluster that did not serve again.
@@ -43,39 +42,20 @@ pub(super) struct Counts {
 
 impl Round {
     pub(super) fn findings(&self) -> Vec<Finding> {
-        let explained = |found: kontiki_history::Finding| {
-            let mut explanation = found.violation.to_string();
-            for index in &found.violation.operations {
-                let operation = &self.history.operations[*index];
-                let _ = write!(explanation, "\n  #{index} {operation}");
-            }
-            Finding {
-                anomaly: found.anomaly.to_string(),
-                explanation,
-                violation: Some(found.violation),
-            }
-        };
         let ended_early = self.error.iter().map(|error| Finding {
             anomaly: NO_RECOVERY.to_owned(),
             explanation: format!("{error:#}"),
             violation: None,
         });
 
-        let found = kontiki_history::findings(&self.history).into_iter();
-        found.map(explained).chain(ended_early).collect()
+        let found = self.history.findings();
+        found.into_iter().chain(ended_early).collect()
     }
 
     pub(super) fn counts(&self) -> Counts {
-        let operations = &self.history.operations;
-        let outcomes = || operations.iter().map(|operation| &operation.outcome);
         Counts {
             faults: self.faults.len(),
-            operations: operations.len(),
-            answered: outcomes()
-                .filter(|it| matches!(it, Outcome::Done(_)))
-                .count(),
-            unknown: outcomes().filter(|it| it.is_unknown()).count(),
-            watches: self.history.watches.len(),
+            ..self.history.counts()
         }
     }
 
@@ -102,7 +82,7 @@ impl Round {
                 .collect(),
             faults: self.faults.iter().map(band).collect(),
             leaders: self.leaders.clone(),
-            history: &self.history,
+            history: &self.history.charted(),
             violation: findings.iter().find_map(|it| it.violation.as_ref()),
         }])
     }

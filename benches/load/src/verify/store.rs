@@ -7,6 +7,7 @@ use clap::ValueEnum;
 use kontiki_history::Mix;
 
 use super::clients::{Clients, Settings};
+use super::recording::Recording;
 use super::round::Round;
 use super::schedule::Plan;
 use super::{Arguments, episode, faults};
@@ -94,7 +95,7 @@ pub(super) async fn round(arguments: &Arguments, program: &Program, plan: &Plan)
             1 => format!("{workload}, 1 member"),
             members => format!("{workload}, {members} members"),
         },
-        history,
+        history: Recording::Store(history),
         faults: injected,
         leaders,
         error,

@@ -49,7 +49,7 @@ const REQUIRED: &[(Count, usize)] = &[
 ];
 
 #[derive(Debug)]
-pub struct Tally(BTreeMap<Count, usize>);
+pub(super) struct Tally(BTreeMap<Count, usize>);
 
 impl Tally {
     pub(super) fn of(history: &History) -> Self {
@@ -69,7 +69,7 @@ impl Tally {
     }
 
     /// Names the first thing of which there is too little.
-    pub fn shortfall(&self) -> Option<String> {
+    pub(super) fn shortfall(&self) -> Option<String> {
         REQUIRED.iter().find_map(|(count, required)| {
             let found = self.0.get(count).copied().unwrap_or(0);
             (found < *required).then(|| format!("{found} {count:?} instead of {required}"))

@@ -1,0 +1,124 @@
+//! The history of a store or of the Kubernetes API, each with its own checker.
+
+use std::borrow::Cow;
+use std::fmt::Write as _;
+
+use kontiki_history::{
+    Guarantee, History, Operation, Outcome, Request, Response, Violation, kubernetes,
+};
+
+use super::round::{Counts, Finding};
+use crate::api_load;
+
+/// The anomaly of a history that the checker can neither accept nor reject.
+pub(super) const NO_VERDICT: &str = "no-verdict";
+
+pub(super) enum Recording {
+    Store(History),
+    Api(kubernetes::History),
+}
+
+impl Recording {
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        match self {
+            Self::Store(history) => store_findings(history),
+            Self::Api(history) => api_findings(history),
+        }
+    }
+
+    /// All but the faults.
+    pub(super) fn counts(&self) -> Counts {
+        match self {
+            Self::Store(history) => {
+                let outcomes = || history.operations.iter().map(|it| &it.outcome);
+                Counts {
+                    faults: 0,
+                    operations: history.operations.len(),
+                    answered: outcomes()
+                        .filter(|it| matches!(it, Outcome::Done(_)))
+                        .count(),
+                    unknown: outcomes().filter(|it| it.is_unknown()).count(),
+                    watches: history.watches.len(),
+                }
+            }
+            Self::Api(history) => {
+                let outcomes = || history.operations.iter().map(|it| &it.outcome);
+                Counts {
+                    faults: 0,
+                    operations: history.operations.len(),
+                    answered: outcomes().filter(|it| api_load::is_served(it)).count(),
+                    unknown: outcomes().filter(|it| it.is_unknown()).count(),
+                    watches: history.watches.len(),
+                }
+            }
+        }
+    }
+
+    /// What a chart draws. Of the API's requests, it has only the times and whether they failed.
+    pub(super) fn charted(&self) -> Cow<'_, History> {
+        let history = match self {
+            Self::Store(history) => return Cow::Borrowed(history),
+            Self::Api(history) => history,
+        };
+
+        let dot = |operation: &kubernetes::Operation| Operation {
+            client: operation.client,
+            member: operation.server,
+            invoked: operation.invoked,
+            completed: operation.completed,
+            request: Request::List,
+            outcome: if api_load::is_served(&operation.outcome) {
+                Outcome::Done(Response::Compacted)
+            } else {
+                Outcome::Unknown(String::new())
+            },
+        };
+        Cow::Owned(History {
+            operations: history.operations.iter().map(dot).collect(),
+            ..History::default()
+        })
+    }
+}
+
+fn store_findings(history: &History) -> Vec<Finding> {
+    let explained = |found: kontiki_history::Finding| {
+        let mut explanation = found.violation.to_string();
+        for index in &found.violation.operations {
+            let _ = write!(explanation, "\n  #{index} {}", history.operations[*index]);
+        }
+        Finding {
+            anomaly: found.anomaly.to_string(),
+            explanation,
+            violation: Some(found.violation),
+        }
+    };
+    let found = kontiki_history::findings(history);
+    found.into_iter().map(explained).collect()
+}
+
+fn api_findings(history: &kubernetes::History) -> Vec<Finding> {
+    let violations = match kubernetes::check(history) {
+        Ok(violations) => violations,
+        Err(gap) => {
+            return vec![Finding {
+                anomaly: NO_VERDICT.to_owned(),
+                explanation: format!("no verdict: {gap}"),
+                violation: None,
+            }];
+        }
+    };
+
+    let finding = |(violation, explanation): (&kubernetes::Violation, String)| Finding {
+        anomaly: violation.guarantee.to_string(),
+        explanation,
+        // The chart takes only the time from it.
+        violation: Some(Violation {
+            guarantee: Guarantee::Linearizability,
+            explanation: String::new(),
+            operations: Vec::new(),
+            at: violation.at,
+        }),
+    };
+    let explained = api_load::explain(history, &violations);
+    explained.into_iter().map(finding).collect()
+}
