@@ -17,6 +17,8 @@ use kontiki_history::kubernetes::{
     Violation, Workload,
 };
 use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -65,6 +67,15 @@ struct Shared {
     listed_changes: AtomicUsize,
 }
 
+/// When a client sends its requests, and who sends them too.
+struct Pace {
+    think_time: Duration,
+    /// The client that at times sends the same write at the same moment, as two replicas of a
+    /// controller would. Clients that pause would otherwise rarely race when a fault strikes.
+    rival: usize,
+    random: StdRng,
+}
+
 struct Connection(kube::Client);
 
 impl Server for Connection {
@@ -107,8 +118,13 @@ impl ApiLoad {
         let workload = |client| Workload::new(client, objects, settings.seed);
         let mut clients = JoinSet::new();
         for client in 0..settings.clients {
+            let pace = Pace {
+                think_time: settings.think_time,
+                rival: settings.clients + 1 + client,
+                random: StdRng::seed_from_u64(settings.seed ^ (client as u64) << 32),
+            };
             let shared = shared.clone();
-            clients.spawn(shared.work(client, workload(client), settings.think_time));
+            clients.spawn(shared.work(client, workload(client), pace));
         }
         clients.spawn(shared.clone().inform());
 
@@ -252,17 +268,25 @@ async fn first_version(client: &Client<Connection>) -> Result<ResourceVersion> {
 
 impl Shared {
     /// A client stays with its server, so that a server that is cut off holds up only its own.
-    async fn work(self: Arc<Self>, client: usize, mut workload: Workload, think_time: Duration) {
+    async fn work(self: Arc<Self>, client: usize, mut workload: Workload, mut pace: Pace) {
         let server = client % self.servers;
         while !self.stopping.load(Ordering::Relaxed) {
             let request = workload.next_request();
             let is_patient = request.is_write() && client >= self.servers;
             let limit = if is_patient { PATIENT } else { IMPATIENT };
 
-            let outcome = self.send(client, server, &request, limit).await;
+            let has_rival = can_be_rivalled(&request) && pace.random.random_ratio(1, 2);
+            let rival_server = pace.random.random_range(0..self.servers);
+            let rival = async {
+                if has_rival {
+                    self.send(pace.rival, rival_server, &request, limit).await;
+                }
+            };
+            let (outcome, ()) = tokio::join!(self.send(client, server, &request, limit), rival);
+
             workload.observe(&request, &outcome);
-            if !think_time.is_zero() {
-                sleep(think_time.mul_f64(rand::random_range(0.0..2.0))).await;
+            if !pace.think_time.is_zero() {
+                sleep(pace.think_time.mul_f64(pace.random.random_range(0.0..2.0))).await;
             }
         }
     }
@@ -294,6 +318,19 @@ impl Shared {
             sleep(RETRY_PAUSE).await;
         }
         outcome
+    }
+}
+
+/// Whether it is a write of which only one of two equal ones may succeed.
+fn can_be_rivalled(request: &Request) -> bool {
+    match request {
+        Request::Create { .. } | Request::Delete { .. } => true,
+        Request::Update { version, .. } => version.is_some(),
+        Request::Get { .. }
+        | Request::List(_)
+        | Request::Generate { .. }
+        | Request::SetCount { .. }
+        | Request::Append { .. } => false,
     }
 }
 
