@@ -94,7 +94,7 @@ pub struct Arguments {
 enum Subcommand {
     #[command(flatten)]
     Kubernetes(kubernetes::Benchmark),
-    /// Check that a new cluster of Kontiki or etcd keeps etcd's guarantees while its members fail.
+    /// Check that a store or a Kubernetes API keeps its guarantees while its members fail.
     Verify(verify::Arguments),
     /// Measure how your own cluster of Kontiki or etcd gets through a fault, such as a pulled plug.
     Failover(live::Arguments),
