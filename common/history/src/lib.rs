@@ -12,8 +12,10 @@ mod client;
 mod display;
 pub mod kubernetes;
 mod names;
+pub mod porcupine;
 mod record;
 mod renumber;
+mod validate;
 mod violation;
 mod workload;
 
@@ -24,5 +26,6 @@ pub use record::{
     Delivery, Event, History, Key, KeyValue, LeaseId, Operation, Outcome, Previous, Replica,
     Request, Response, Revision, Value, Watch,
 };
+pub use validate::Invalid;
 pub use violation::{Guarantee, Violation};
 pub use workload::{Mix, Workload};

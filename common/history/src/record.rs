@@ -2,21 +2,26 @@
 //!
 //! Times count from the start of the run, on one clock. Nobody else writes to the store during the
 //! run.
+//!
+//! `kontiki bench verify --save` writes these records as JSON. So to rename a field or a variant
+//! makes a new version of that format.
 
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 pub type Revision = i64;
 pub type LeaseId = i64;
 
 /// One of a few keys under a common prefix.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key(pub u16);
 
 /// No two requests write the same value, so a value names its write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Value(pub u64);
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct History {
     /// The store's revision before the first operation. None of the keys exists at that revision.
     pub revision: Revision,
@@ -25,7 +30,7 @@ pub struct History {
     pub replicas: Vec<Replica>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Operation {
     pub client: usize,
     /// The member that the request was sent to.
@@ -37,7 +42,8 @@ pub struct Operation {
     pub outcome: Outcome,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Request {
     Get {
         key: Key,
@@ -98,7 +104,8 @@ pub enum Request {
     },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Outcome {
     Done(Response),
     /// The request has certainly had no effect.
@@ -107,7 +114,8 @@ pub enum Outcome {
     Unknown(String),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Response {
     /// The response of `Get`, `List` and `Page`, in the order of the keys. `revision` is the
     /// current one, also if another was read.
@@ -145,7 +153,7 @@ pub enum Response {
     Compacted,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyValue {
     pub key: Key,
     pub value: Value,
@@ -156,7 +164,7 @@ pub struct KeyValue {
 }
 
 /// One watch of all keys, on one stream. A client resumes with a new one.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Watch {
     pub client: usize,
     pub member: usize,
@@ -166,7 +174,8 @@ pub struct Watch {
     pub deliveries: Vec<(Duration, Delivery)>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Delivery {
     Events(Vec<Event>),
     /// What the events just delivered have replaced, if the watch asked for that.
@@ -177,14 +186,15 @@ pub enum Delivery {
     Compacted(Revision),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Event {
     Put(KeyValue),
     Delete { key: Key, revision: Revision },
 }
 
 /// The `prev_kv` of an event that changed an existing key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Previous {
     pub key: Key,
     /// The revision of the event.
@@ -195,7 +205,7 @@ pub struct Previous {
 
 /// A serializable read of all keys from one member: possibly stale, but a state that the store has
 /// had.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Replica {
     pub member: usize,
     pub revision: Revision,

@@ -2,12 +2,13 @@
 //! of the run's own.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
-use crate::{Delivery, Event, History, KeyValue, Outcome, Request, Response, Revision};
+use crate::{Delivery, Event, History, KeyValue, Outcome, Request, Response, Revision, Watch};
 
 /// Whether a revision is known to have changed one of the history's keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
+pub(crate) enum Role {
     Change,
     Position,
 }
@@ -35,14 +36,32 @@ impl History {
         self.each_revision(&mut |revision, _| *revision = renumbered(*revision));
         for watch in &mut self.watches {
             watch.from = renumbered(watch.from - 1) + 1;
-            watch
-                .deliveries
-                .retain(|(_, delivery)| !matches!(delivery, Delivery::Compacted(_)));
+            watch.deliveries.retain_mut(|(_, delivery)| {
+                // Another client's compaction may have removed a previous value.
+                if let Delivery::Previous(all) = delivery {
+                    all.retain(|previous| previous.found.is_some());
+                }
+                !matches!(delivery, Delivery::Compacted(_))
+            });
         }
         self
     }
 
-    fn each_revision(&mut self, visit: &mut dyn FnMut(&mut Revision, Role)) {
+    /// The revision up to which the watches together have left out none.
+    pub fn watched_until(&self) -> Revision {
+        let mut spans: Vec<_> = self.watches.iter().map(span).collect();
+        spans.sort_unstable_by_key(|span| span.start);
+
+        let mut next = self.revision + 1;
+        for span in spans {
+            if span.start <= next {
+                next = next.max(span.end);
+            }
+        }
+        next - 1
+    }
+
+    pub(crate) fn each_revision(&mut self, visit: &mut dyn FnMut(&mut Revision, Role)) {
         for operation in &mut self.operations {
             if let Request::Page { revision, .. }
             | Request::Swap {
@@ -74,6 +93,20 @@ impl History {
             in_delivery(delivery, visit);
         }
     }
+}
+
+/// The revisions that a watch has passed.
+fn span(watch: &Watch) -> Range<Revision> {
+    let deliveries = watch.deliveries.iter();
+    let passed = deliveries.filter_map(|(_, delivery)| match delivery {
+        Delivery::Events(events) => events.last().map(Event::revision),
+        Delivery::Progress(revision) => Some(*revision),
+        Delivery::Previous(_) | Delivery::Compacted(_) => None,
+    });
+    watch.from
+        ..passed
+            .max()
+            .map_or(watch.from, |last| last.saturating_add(1))
 }
 
 fn in_response(response: &mut Response, visit: &mut dyn FnMut(&mut Revision, Role)) {
@@ -129,7 +162,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{Guarantee, Key, Operation, Value, Watch, check};
+    use crate::{Guarantee, Key, Operation, Previous, Value, check};
 
     /// Two puts at revisions 10 and 20 of a busy store, and then a read.
     fn history(read: KeyValue, read_at: Revision) -> History {
@@ -207,6 +240,29 @@ mod tests {
             check(&history(version(2), 25).without_foreign_revisions()),
             Ok(())
         );
+    }
+
+    #[test]
+    fn the_compactions_of_other_clients_excuse_a_missing_previous_value() {
+        let mut history = history(version(2), 25);
+        let missing = Previous {
+            key: Key(0),
+            revision: 20,
+            found: None,
+        };
+        let delivery = (Duration::from_secs(9), Delivery::Previous(vec![missing]));
+        history.watches[0].deliveries.insert(2, delivery);
+
+        assert_eq!(check(&history.without_foreign_revisions()), Ok(()));
+    }
+
+    #[test]
+    fn watches_cover_neither_what_precedes_them_nor_what_is_compacted() {
+        let mut history = history(version(2), 25);
+        assert_eq!(history.watched_until(), 3);
+
+        history.watches[0].from = 4;
+        assert_eq!(history.watched_until(), 20);
     }
 
     #[test]

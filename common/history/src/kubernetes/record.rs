@@ -1,36 +1,41 @@
 //! A history: every request with its outcome, and every watch.
 //!
 //! Times count from the start of the run, on one clock. Nobody else writes the run's objects.
+//!
+//! `kontiki bench verify --save` writes these records as JSON. So to rename a field or a variant
+//! makes a new version of that format.
 
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 pub(super) const NOT_FOUND: u16 = 404;
 pub(super) const CONFLICT: u16 = 409;
 
 /// The versions of one resource are numbers, and ascend with its changes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ResourceVersion(pub u64);
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Name(pub String);
 
 /// Tells an object from an earlier one of the same name.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Uid(pub String);
 
 /// A number that only one request and its repetitions use.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark(pub u64);
 
 /// Many requests write equal contents, so a content does not name its write.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content {
     pub count: u64,
     /// The last two marks that were appended, the older one first.
     pub marks: [Mark; 2],
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Object {
     pub name: Name,
     pub uid: Uid,
@@ -38,7 +43,7 @@ pub struct Object {
     pub content: Content,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     /// A version from before the first operation. None of the objects exists at that version.
     pub version: ResourceVersion,
@@ -47,7 +52,7 @@ pub struct History {
 }
 
 /// A request that is sent again is another operation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
     pub client: usize,
     pub server: usize,
@@ -58,7 +63,8 @@ pub struct Operation {
     pub outcome: Outcome,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Request {
     Get {
         name: Name,
@@ -95,7 +101,8 @@ pub enum Request {
     },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum ListForm {
     /// A consistent list.
     Latest,
@@ -107,7 +114,8 @@ pub enum ListForm {
     NotOlderThan(ResourceVersion),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Outcome {
     /// 2xx.
     Done(Response),
@@ -120,20 +128,21 @@ pub enum Outcome {
     Malformed(String),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Response {
     Object(Object),
     List(List),
     Deleted(Uid),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct List {
     pub version: ResourceVersion,
     pub objects: Vec<Object>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub code: u16,
     pub has_retry_after: bool,
@@ -141,7 +150,7 @@ pub struct Status {
 }
 
 /// One watch request. A client that resumes starts another.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
     pub server: usize,
     pub invoked: Duration,
@@ -150,7 +159,8 @@ pub struct Watch {
     pub deliveries: Vec<(Duration, Delivery)>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Delivery {
     /// All initial events, with the version of the bookmark that ends them.
     Initial(List),
@@ -159,14 +169,15 @@ pub enum Delivery {
     Malformed(String),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     pub event_type: EventType,
     /// A deleted object has its last content, and the version of the deletion.
     pub object: Object,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum EventType {
     Added,
     Modified,
