@@ -5,6 +5,9 @@
 //! [`round`], [`clients`] record a history while [`faults`] follow a seeded [`schedule`]. The
 //! store's simulator judges its histories with the same checker. The seed repeats the schedule and
 //! the mix of requests, but not their timing.
+//!
+//! The clients use a [`store`] or its Kubernetes [`api`]. Rounds can also run on a cluster that is
+//! [`running`] already, or come from files that were [`saved`].
 
 mod api;
 mod clients;
@@ -13,6 +16,8 @@ mod faults;
 mod leaders;
 mod recording;
 mod round;
+mod running;
+mod saved;
 mod schedule;
 mod store;
 mod verdict;
@@ -20,13 +25,13 @@ mod verdict;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use kontiki_encodings::duration;
 use serde::Serialize;
 
 use self::faults::Fault;
 use self::round::Round;
-use self::schedule::Plan;
+use self::saved::Archive;
 use self::store::Workload;
 use self::verdict::{Anomaly, Verdict};
 use crate::report::figures::Figures;
@@ -34,6 +39,32 @@ use crate::report::{self, Report};
 use crate::runtime;
 use crate::servers::{Description, Program};
 use crate::signals::Signals;
+
+/// The flags that mean nothing unless the benchmark starts the clusters.
+const FOR_NEW_CLUSTERS: [&str; 8] = [
+    "start",
+    "etcd_bin",
+    "etcd_only",
+    "kontiki_bin",
+    "apiserver_bin",
+    "dir",
+    "faults",
+    "members",
+];
+/// With those, the flags that mean nothing for a saved history.
+const FOR_RUNS: [&str; 11] = [
+    "api",
+    "duration",
+    "workloads",
+    "seed",
+    "clients",
+    "serializable",
+    "save",
+    "running",
+    "servers",
+    "fault",
+    "heal",
+];
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -51,7 +82,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "FILE")]
     kontiki_bin: Option<PathBuf>,
     /// Verify the Kubernetes API instead of the store.
-    #[arg(long, conflicts_with_all = ["workloads", "serializable"])]
+    #[arg(long, conflicts_with_all = ["workloads", "serializable", "porcupine"])]
     api: bool,
     /// With --api: this kube-apiserver runs beside each member of --etcd-bin.
     #[arg(long, value_name = "FILE", requires_all = ["api", "etcd_bin"])]
@@ -80,14 +111,25 @@ pub(crate) struct Arguments {
     /// Send serializable reads, but check them as linearizable. Such a run should fail.
     #[arg(long)]
     serializable: bool,
+    /// Write the history of each round to this directory, as JSON.
+    #[arg(long, value_name = "DIR")]
+    save: Option<PathBuf>,
+    /// Check these saved histories, or those in these directories, instead of a cluster.
+    #[arg(long, value_name = "PATH", num_args = 1.., conflicts_with_all = FOR_NEW_CLUSTERS, conflicts_with_all = FOR_RUNS)]
+    check: Vec<PathBuf>,
+    /// Write each history of a store to this directory, as input for Porcupine.
+    #[arg(long, value_name = "DIR")]
+    porcupine: Option<PathBuf>,
     #[command(flatten)]
     reporting: report::Flags,
+    #[command(flatten)]
+    running: running::Flags,
 }
 
 /// What the JSON has beside the figures.
 #[derive(Serialize)]
 struct Details<'a> {
-    seed: u64,
+    seed: Option<u64>,
     verdicts: Vec<String>,
     anomalies: Vec<&'a Anomaly>,
 }
@@ -95,40 +137,74 @@ struct Details<'a> {
 /// A run that is under way. It outlives an interruption, so that finished rounds are reported.
 struct Run<'a> {
     report: Report<'a>,
-    seed: u64,
+    archive: Archive<'a>,
+    /// That of the first round.
+    seed: Option<u64>,
     verdicts: Vec<Verdict>,
 }
 
 pub(crate) fn run(arguments: &Arguments, version: &str) -> Result<()> {
+    if !arguments.check.is_empty() {
+        check_saved(arguments, version)
+    } else if arguments.running.is_chosen() {
+        verify_running(arguments, version)
+    } else {
+        verify_new(arguments, version)
+    }
+}
+
+fn verify_new(arguments: &Arguments, version: &str) -> Result<()> {
     let members = arguments.members.map(usize::from);
     let faults = faults::possible(&arguments.faults, members)?;
     let programs = arguments.programs()?;
-
-    let seed = arguments.seed.unwrap_or_else(schedule::random_seed);
-    let mut run = Run {
-        report: Report::begin(&arguments.reporting, "verify", version)?,
-        seed,
-        verdicts: Vec::new(),
-    };
-    run.report.introduce();
-    run.report.say(format_args!("seed {seed}"));
+    let mut run = Run::begin(arguments, version)?;
+    let seed = run.choose_seed(arguments);
 
     let verifying = async {
         for program in &programs {
-            let plans = schedule::draw(&faults, members, arguments.duration, seed);
-            run.verify(plans, async |plan| {
-                if arguments.api {
-                    api::round(arguments, program, plan).await
+            let start = Instant::now();
+            for plan in schedule::draw(&faults, members, arguments.duration, seed) {
+                let round = if arguments.api {
+                    api::round(arguments, program, &plan).await?
                 } else {
-                    store::round(arguments, program, plan).await
-                }
-            })
-            .await?;
+                    store::round(arguments, program, &plan).await?
+                };
+                run.add(&round, start.elapsed())?;
+            }
+            run.complete();
         }
         Ok(())
     };
     let verified = runtime()?.block_on(async { Signals::listen()?.interrupt(verifying).await });
     run.finish(verified)
+}
+
+fn verify_running(arguments: &Arguments, version: &str) -> Result<()> {
+    let mut run = Run::begin(arguments, version)?;
+    let seed = run.choose_seed(arguments);
+
+    let verified = runtime()?.block_on(running::verify(arguments, seed, &mut run));
+    run.finish(verified)
+}
+
+fn check_saved(arguments: &Arguments, version: &str) -> Result<()> {
+    let files = saved::find(&arguments.check)?;
+    let mut run = Run::begin(arguments, version)?;
+
+    let checked = files.iter().try_for_each(|file| {
+        let (round, ended_after) = saved::read(file)?;
+        let is_of_other_server = |verdict: &Verdict| {
+            verdict.server.name != round.server.name || verdict.server.build != round.server.build
+        };
+        if run.verdicts.last().is_some_and(is_of_other_server) {
+            run.complete();
+        }
+        run.add(&round, ended_after)
+    });
+    if checked.is_ok() {
+        run.complete();
+    }
+    run.finish(checked)
 }
 
 impl Arguments {
@@ -140,6 +216,7 @@ impl Arguments {
         };
         let etcd = self.etcd_bin.as_deref().map(Program::etcd);
         if !self.api {
+            ensure!(self.apiserver_bin.is_none(), "--apiserver-bin needs --api");
             return Ok(kontiki.into_iter().chain(etcd).collect());
         }
 
@@ -155,26 +232,44 @@ impl Arguments {
     }
 }
 
-impl Run<'_> {
-    /// Plays the rounds of one program, and adds its verdict.
-    async fn verify(
-        &mut self,
-        plans: impl Iterator<Item = Plan>,
-        play: impl AsyncFn(&Plan) -> Result<Round>,
-    ) -> Result<()> {
-        let start = Instant::now();
-        let own = self.verdicts.len();
-        for plan in plans {
-            let round = play(&plan).await?;
-            if self.verdicts.len() == own {
-                self.verdicts
-                    .push(Verdict::new(round.server.clone(), start));
-            }
-            self.report.say(self.verdicts[own].add(&round));
-        }
+impl<'a> Run<'a> {
+    fn begin(arguments: &'a Arguments, version: &str) -> Result<Self> {
+        let report = Report::begin(&arguments.reporting, "verify", version)?;
+        let archive = Archive::open(arguments.save.as_deref(), arguments.porcupine.as_deref())?;
+        report.introduce();
+        Ok(Self {
+            report,
+            archive,
+            seed: None,
+            verdicts: Vec::new(),
+        })
+    }
 
-        self.verdicts[own].is_complete = true;
-        Ok(())
+    fn choose_seed(&mut self, arguments: &Arguments) -> u64 {
+        let seed = arguments.seed.unwrap_or_else(schedule::random_seed);
+        self.report.say(format_args!("seed {seed}"));
+        *self.seed.insert(seed)
+    }
+
+    /// Checks the round, and adds it to the verdict that is open, or else to a new one.
+    fn add(&mut self, round: &Round, ended_after: Duration) -> Result<()> {
+        // First, so that a history on which the checker crashes is kept.
+        let archived = self.archive.add(round, ended_after);
+
+        self.seed.get_or_insert(round.seed);
+        if self.verdicts.last().is_none_or(|last| last.is_complete) {
+            self.verdicts.push(Verdict::new(round));
+        }
+        let verdict = self.verdicts.last_mut().expect("a verdict is open");
+        self.report.say(verdict.add(round, ended_after));
+        archived
+    }
+
+    /// Closes the verdict, which has all its rounds.
+    fn complete(&mut self) {
+        if let Some(verdict) = self.verdicts.last_mut() {
+            verdict.is_complete = true;
+        }
     }
 
     fn finish(self, verified: Result<()>) -> Result<()> {
@@ -185,7 +280,10 @@ impl Run<'_> {
             self.report
                 .say(format_args!("\n{}\n{}", verdict.summary(), verdict.text()));
         }
-        if verdicts.iter().any(|verdict| !verdict.anomalies.is_empty()) {
+        if verdicts
+            .iter()
+            .any(|it| it.is_started && !it.anomalies.is_empty())
+        {
             let seconds = schedule::ROUND_MAX.as_secs();
             self.report.say(format_args!(
                 "\nTo repeat a round, keep the other flags, and pass its --seed with --duration {seconds}s."

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::episode::Traffic;
 use super::leaders::Leaders;
 use super::recording::Recording;
-use super::round::Round;
+use super::round::{Cluster, Round};
 use super::schedule::Plan;
 use super::{Arguments, episode, faults};
 use crate::access::Access;
@@ -73,6 +73,7 @@ pub(super) async fn round(arguments: &Arguments, program: &Program, plan: &Plan)
         seed: plan.seed,
         setting,
         history: Recording::Api(history),
+        cluster: Cluster::Started,
         faults: injected,
         leaders: leaders.stop(),
         error,

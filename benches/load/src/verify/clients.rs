@@ -32,6 +32,7 @@ const BUSY_THINK_TIME: Duration = Duration::from_millis(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A cluster that takes longer to serve has failed.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
+const GUEST_NUMBERS: usize = 1 << 31;
 const POLLS_PER_REPLICA: u32 = 10;
 
 /// Whom the clients ask, and what.
@@ -42,6 +43,9 @@ pub(super) struct Settings {
     pub mix: Mix,
     pub serializable: bool,
     pub seed: u64,
+    /// The clients' own directory in a store that others use. There they never compact, and keep
+    /// their pace.
+    pub guest_in: Option<String>,
 }
 
 pub(super) struct Clients {
@@ -65,10 +69,20 @@ struct Shared {
     leaders: Mutex<Vec<Leadership>>,
 }
 
+impl Settings {
+    fn client(&self, connection: Connection) -> Client<Connection> {
+        match &self.guest_in {
+            Some(directory) => Client::new(connection).within(directory),
+            None => Client::new(connection),
+        }
+    }
+}
+
 impl Clients {
     pub(super) async fn start(settings: Settings) -> Result<Self> {
         let first = connection::connect(&settings.access, &settings.endpoints[0]).await?;
-        let revision = Client::new(first)
+        let revision = settings
+            .client(first)
             .revision()
             .await
             .context("cannot read the first revision")?;
@@ -87,10 +101,15 @@ impl Clients {
         });
 
         let Settings { mix, seed, .. } = shared.settings;
+        // A client's number decides its lease ids, which all users of a store share.
+        let first_number = match shared.settings.guest_in {
+            Some(_) => rand::random_range(0..GUEST_NUMBERS),
+            None => 0,
+        };
         let sender = |client| Sender {
             shared: shared.clone(),
             client,
-            workload: Workload::new(client, KEYS, seed).with_mix(mix),
+            workload: Workload::new(first_number + client, KEYS, seed).with_mix(mix),
             connection: None,
         };
         let count = usize::from(shared.settings.clients);
@@ -244,12 +263,16 @@ struct Sender {
 
 impl Sender {
     async fn run(mut self, member: usize) {
+        let is_guest = self.shared.settings.guest_in.is_some();
         let think_time = match self.shared.settings.mix {
-            Mix::Writes => BUSY_THINK_TIME,
-            Mix::General | Mix::Compactions | Mix::Transactions => THINK_TIME,
+            Mix::Writes if !is_guest => BUSY_THINK_TIME,
+            Mix::Writes | Mix::General | Mix::Compactions | Mix::Transactions => THINK_TIME,
         };
         while !self.shared.stopping.load(Ordering::Relaxed) {
-            let request = self.workload.next_request();
+            let request = match self.workload.next_request() {
+                Request::Compact { .. } if is_guest => Request::List,
+                request => request,
+            };
             self.send(member, request).await;
             sleep(think_time).await;
         }
@@ -262,7 +285,10 @@ impl Sender {
             _ => self.shared.connect(member).await?,
         };
 
-        let sent = Client::new(connection.clone())
+        let sent = self
+            .shared
+            .settings
+            .client(connection.clone())
             .serializable(self.shared.settings.serializable)
             .send(&request);
         let invoked = self.shared.now();
@@ -327,7 +353,7 @@ async fn observe(shared: Arc<Shared>, member: usize) {
             }
 
             if poll % POLLS_PER_REPLICA == 0 {
-                let read = Client::new(connection.clone()).replica(member);
+                let read = shared.settings.client(connection.clone()).replica(member);
                 let replica = in_time(read).await;
                 shared.history.lock().replicas.extend(replica);
             }

@@ -1,27 +1,43 @@
 //! The history of a store or of the Kubernetes API, each with its own checker.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
+use anyhow::{Result, ensure};
 use kontiki_history::{
     Guarantee, History, Operation, Outcome, Request, Response, Violation, kubernetes,
 };
+use serde::{Deserialize, Serialize};
 
 use super::round::{Counts, Finding};
 use crate::api_load;
 
 /// The anomaly of a history that the checker can neither accept nor reject.
-pub(super) const NO_VERDICT: &str = "no-verdict";
+const NO_VERDICT: &str = "no-verdict";
 
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(super) enum Recording {
     Store(History),
+    /// Of a store in which others make revisions and compactions too.
+    SharedStore(History),
     Api(kubernetes::History),
 }
 
 impl Recording {
+    /// Fails for a history that no clients have recorded.
+    pub(super) fn validate(&self) -> Result<()> {
+        match self {
+            Self::Store(history) | Self::SharedStore(history) => history.validate()?,
+            Self::Api(history) => ensure!(!history.operations.is_empty(), "it has no operations"),
+        }
+        Ok(())
+    }
+
     pub(super) fn findings(&self) -> Vec<Finding> {
         match self {
             Self::Store(history) => store_findings(history),
+            Self::SharedStore(history) => shared_store_findings(history),
             Self::Api(history) => api_findings(history),
         }
     }
@@ -29,7 +45,7 @@ impl Recording {
     /// All but the faults.
     pub(super) fn counts(&self) -> Counts {
         match self {
-            Self::Store(history) => {
+            Self::Store(history) | Self::SharedStore(history) => {
                 let outcomes = || history.operations.iter().map(|it| &it.outcome);
                 Counts {
                     faults: 0,
@@ -57,7 +73,7 @@ impl Recording {
     /// What a chart draws. Of the API's requests, it has only the times and whether they failed.
     pub(super) fn charted(&self) -> Cow<'_, History> {
         let history = match self {
-            Self::Store(history) => return Cow::Borrowed(history),
+            Self::Store(history) | Self::SharedStore(history) => return Cow::Borrowed(history),
             Self::Api(history) => history,
         };
 
@@ -96,16 +112,46 @@ fn store_findings(history: &History) -> Vec<Finding> {
     found.into_iter().map(explained).collect()
 }
 
+fn shared_store_findings(history: &History) -> Vec<Finding> {
+    let outcomes = || history.operations.iter().map(|it| &it.outcome);
+    if !outcomes().any(|it| matches!(it, Outcome::Done(Response::Written { .. }))) {
+        let mut operations = history.operations.iter();
+        let example = operations.find(|it| it.outcome.is_unknown());
+        let example = example.map_or_else(String::new, |it| format!("\n  {it}"));
+        return no_verdict(format_args!("no write has succeeded{example}"));
+    }
+
+    // A change that no watch has delivered would pass for another client's.
+    let watched = history.watched_until();
+    if let Some(seen) = outcomes().filter_map(Outcome::revision).max()
+        && seen > watched
+    {
+        return no_verdict(format_args!(
+            "clients saw r{seen}, but the watches cover the history only up to r{watched}"
+        ));
+    }
+
+    let mut own = history.clone();
+    own.replicas.retain(|replica| replica.revision <= watched);
+    let mut findings = store_findings(&own.without_foreign_revisions());
+    for finding in &mut findings {
+        finding.explanation += "\n  these revisions count only the changes of the round's own keys";
+    }
+    findings
+}
+
+fn no_verdict(why: impl Display) -> Vec<Finding> {
+    vec![Finding {
+        anomaly: NO_VERDICT.to_owned(),
+        explanation: format!("no verdict: {why}"),
+        violation: None,
+    }]
+}
+
 fn api_findings(history: &kubernetes::History) -> Vec<Finding> {
     let violations = match kubernetes::check(history) {
         Ok(violations) => violations,
-        Err(gap) => {
-            return vec![Finding {
-                anomaly: NO_VERDICT.to_owned(),
-                explanation: format!("no verdict: {gap}"),
-                violation: None,
-            }];
-        }
+        Err(gap) => return no_verdict(gap),
     };
 
     let finding = |(violation, explanation): (&kubernetes::Violation, String)| Finding {

@@ -1,6 +1,9 @@
 //! What happened to one cluster, and what the checker finds in it.
 
+use std::time::Duration;
+
 use kontiki_history::Violation;
+use serde::{Deserialize, Serialize};
 
 use super::episode::Injected;
 use super::recording::Recording;
@@ -9,6 +12,8 @@ use crate::timeline::{self, Band, Chart, Leadership};
 
 /// The anomaly of a round that has ended early.
 const NO_RECOVERY: &str = "no-recovery";
+/// The anomaly of a round whose `--fault` or `--heal` has failed.
+const FAILED_COMMAND: &str = "failed-command";
 
 pub(super) struct Round {
     pub server: Description,
@@ -16,10 +21,29 @@ pub(super) struct Round {
     /// What sets the round apart from others, such as its workload.
     pub setting: String,
     pub history: Recording,
+    pub cluster: Cluster,
+    /// Those of a cluster that was started.
     pub faults: Vec<Injected>,
     pub leaders: Vec<Leadership>,
     /// Why the round ended early, such as a cluster that did not serve again.
     pub error: Option<anyhow::Error>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Cluster {
+    Started,
+    /// With what the user's commands did to it, if there are any.
+    Running(Option<Outage>),
+}
+
+/// The time from the start of `--fault` to the end of `--heal`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Outage {
+    pub from: Duration,
+    pub until: Duration,
+    /// Which command has failed, and how.
+    pub failure: Option<String>,
 }
 
 /// One kind of violation in one round.
@@ -40,7 +64,25 @@ pub(super) struct Counts {
     pub watches: usize,
 }
 
+impl Cluster {
+    pub(super) fn outage(&self) -> Option<&Outage> {
+        match self {
+            Self::Started => None,
+            Self::Running(outage) => outage.as_ref(),
+        }
+    }
+
+    fn failure(&self) -> Option<&String> {
+        self.outage()?.failure.as_ref()
+    }
+}
+
 impl Round {
+    /// Whether the cluster may still have a fault.
+    pub(super) fn has_ended_badly(&self) -> bool {
+        self.error.is_some() || self.cluster.failure().is_some()
+    }
+
     pub(super) fn findings(&self) -> Vec<Finding> {
         let ended_early = self.error.iter().map(|error| Finding {
             anomaly: NO_RECOVERY.to_owned(),
@@ -48,13 +90,23 @@ impl Round {
             violation: None,
         });
 
+        let failed_command = self.cluster.failure().map(|failure| Finding {
+            anomaly: FAILED_COMMAND.to_owned(),
+            explanation: failure.clone(),
+            violation: None,
+        });
+
         let found = self.history.findings();
-        found.into_iter().chain(ended_early).collect()
+        found
+            .into_iter()
+            .chain(failed_command)
+            .chain(ended_early)
+            .collect()
     }
 
     pub(super) fn counts(&self) -> Counts {
         Counts {
-            faults: self.faults.len(),
+            faults: self.faults.len() + usize::from(self.cluster.outage().is_some()),
             ..self.history.counts()
         }
     }
@@ -69,6 +121,20 @@ impl Round {
         };
         let failed = |finding: &Finding| format!("{}: {}\n", finding.anomaly, finding.explanation);
 
+        let members = self.server.endpoints.len();
+        let mut lanes: Vec<String> = (0..members).map(|it| format!("member {it}")).collect();
+        let mut faults: Vec<Band> = self.faults.iter().map(band).collect();
+        // Nobody knows which member the user's command hits.
+        if let Some(outage) = self.cluster.outage() {
+            lanes.push("--fault".to_owned());
+            faults.push(Band {
+                lane: members,
+                label: String::new(),
+                from: outage.from,
+                until: outage.until,
+            });
+        }
+
         timeline::sections(&[Chart {
             title,
             summary: format!("{}. {}", self.setting, self.counts()),
@@ -77,10 +143,8 @@ impl Round {
                 _ => findings.iter().map(failed).collect(),
             },
             has_passed: findings.is_empty(),
-            lanes: (0..self.server.endpoints.len())
-                .map(|member| format!("member {member}"))
-                .collect(),
-            faults: self.faults.iter().map(band).collect(),
+            lanes,
+            faults,
             leaders: self.leaders.clone(),
             history: &self.history.charted(),
             violation: findings.iter().find_map(|it| it.violation.as_ref()),

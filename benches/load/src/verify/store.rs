@@ -8,7 +8,7 @@ use kontiki_history::Mix;
 
 use super::clients::{Clients, Settings};
 use super::recording::Recording;
-use super::round::Round;
+use super::round::{Cluster, Round};
 use super::schedule::Plan;
 use super::{Arguments, episode, faults};
 use crate::access::Access;
@@ -72,6 +72,7 @@ pub(super) async fn round(arguments: &Arguments, program: &Program, plan: &Plan)
         mix: workload.mix(),
         serializable: arguments.serializable,
         seed: plan.seed,
+        guest_in: None,
     })
     .await?;
 
@@ -96,6 +97,7 @@ pub(super) async fn round(arguments: &Arguments, program: &Program, plan: &Plan)
             members => format!("{workload}, {members} members"),
         },
         history: Recording::Store(history),
+        cluster: Cluster::Started,
         faults: injected,
         leaders,
         error,

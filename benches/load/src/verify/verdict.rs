@@ -4,13 +4,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::time::Instant;
+use std::time::Duration;
 
 use clap::ValueEnum as _;
 use serde::Serialize;
 
 use super::faults::Fault;
-use super::round::{Counts, Round};
+use super::round::{Cluster, Counts, Round};
 use crate::report::figures::{Figures, Measure};
 use crate::report::page;
 use crate::servers::Description;
@@ -26,7 +26,8 @@ pub(super) struct Verdict {
     pub anomalies: Vec<Anomaly>,
     /// The timelines, as HTML.
     pub sections: String,
-    start: Instant,
+    /// Whether the benchmark has started the clusters, and so has chosen the faults.
+    pub is_started: bool,
     rounds: usize,
     counts: Counts,
     injected: BTreeSet<Fault>,
@@ -45,22 +46,23 @@ pub(super) struct Anomaly {
 }
 
 impl Verdict {
-    /// `start` is that of the first round.
-    pub(super) fn new(server: Description, start: Instant) -> Self {
+    /// The round is still to be added.
+    pub(super) fn new(first: &Round) -> Self {
         Self {
-            server,
+            server: first.server.clone(),
             is_complete: false,
             anomalies: Vec::new(),
             sections: String::new(),
-            start,
+            is_started: matches!(first.cluster, Cluster::Started),
             rounds: 0,
             counts: Counts::default(),
             injected: BTreeSet::new(),
         }
     }
 
-    /// Checks the round, and returns a line about it.
-    pub(super) fn add(&mut self, round: &Round) -> String {
+    /// Checks the round, and returns a line about it. `ended_after` counts from the start of the
+    /// first round.
+    pub(super) fn add(&mut self, round: &Round, ended_after: Duration) -> String {
         let findings = round.findings();
         self.rounds += 1;
         self.counts += round.counts();
@@ -75,7 +77,7 @@ impl Verdict {
                     server: self.server.name.clone(),
                     anomaly: finding.anomaly.clone(),
                     seeds: vec![round.seed],
-                    found_after_s: self.start.elapsed().as_secs(),
+                    found_after_s: ended_after.as_secs(),
                     explanation: finding.explanation.clone(),
                 }),
             }
@@ -92,7 +94,12 @@ impl Verdict {
             [] => "no violation".to_owned(),
             all => joined(all.iter().map(|finding| &finding.anomaly)),
         };
-        format!("{title} ({}; {}): {outcome}", round.setting, joined(faults))
+        let faults = match &round.cluster {
+            Cluster::Started => joined(faults),
+            Cluster::Running(Some(_)) => "--fault".to_owned(),
+            Cluster::Running(None) => "no fault".to_owned(),
+        };
+        format!("{title} ({}; {faults}): {outcome}", round.setting)
     }
 
     pub(super) fn summary(&self) -> String {
@@ -101,7 +108,7 @@ impl Verdict {
 
         let all = Fault::value_variants().iter();
         let missing: Vec<&Fault> = all.filter(|it| !self.injected.contains(it)).collect();
-        if !missing.is_empty() {
+        if self.is_started && !missing.is_empty() {
             let _ = write!(text, "\nnot injected: {}", joined(missing));
         }
         text
@@ -121,6 +128,7 @@ impl Verdict {
             )
         };
         match (&self.anomalies[..], self.is_complete) {
+            ([], true) if self.counts.faults == 0 => "passed, but no fault was injected".to_owned(),
             ([], true) => "passed".to_owned(),
             ([], false) => "unfinished: the rounds that ran had no violation".to_owned(),
             (all, _) => all.iter().map(failed).collect::<Vec<_>>().join("\n"),

@@ -95,6 +95,8 @@ impl Servers {
             let description = &mut self.servers[0].description;
             description.build = format!("kube-apiserver {version} on {}", description.build);
             version.clone_into(&mut description.version);
+        } else {
+            self.servers[0].description.build += ", Kubernetes API";
         }
         Ok(configs)
     }

@@ -65,7 +65,10 @@ pub(super) fn spawn(shared: &Arc<Shared>, tasks: &mut JoinSet<()>) {
     for client in 0..KINDS.len() * members {
         tasks.spawn(watcher(client).run(KINDS[client / members], client % members));
     }
-    tasks.spawn(watcher(KINDS.len() * members).read_slowly());
+    // It would make a store that others use buffer its events.
+    if shared.settings.guest_in.is_none() {
+        tasks.spawn(watcher(KINDS.len() * members).read_slowly());
+    }
 }
 
 /// A watcher that resumes, and has not yet delivered this revision.
@@ -111,7 +114,11 @@ impl Watcher {
     async fn watch(&mut self, kind: Kind, member: usize) -> Option<()> {
         let connection = self.shared.connect(member).await?;
         let from = self.first_revision(kind);
-        let client = Client::new(connection).previous_values(self.client % 2 == 1);
+        let client = self
+            .shared
+            .settings
+            .client(connection)
+            .previous_values(self.client % 2 == 1);
         let mut watching = in_time(client.watch(from)).await?;
         let index = self.begin(member, from);
 
@@ -150,7 +157,6 @@ impl Watcher {
         }
     }
 
-    /// It fails on a member that asks for TLS or a login, which the other watchers still cover.
     async fn watch_slowly(&self, member: usize) -> Option<()> {
         let url = self.shared.settings.endpoints[member].clone();
         let endpoint = Endpoint::from_shared(url).ok()?;
