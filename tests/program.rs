@@ -9,3 +9,4 @@ mod bench_verify;
 mod hostile_clients;
 mod memory;
 mod python_clients;
+mod verify;

@@ -27,7 +27,9 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
 
     if !rest.iter().any(|word| word.starts_with("--program")) {
         setup::ensure(setup::BUILD)?;
-        script.arg("--program").arg(programs::named_or_release(&[], "figures")?);
+        script
+            .arg("--program")
+            .arg(programs::named_or_release(&[], "figures")?);
     }
 
     run(script.args(rest))

@@ -150,6 +150,9 @@ impl Selection {
         if has(tiers::GO_EXAMPLE) && on_path("go").is_some() {
             variables.push(clients::examples::build_go()?);
         }
+        if has(tiers::PORCUPINE) && on_path("go").is_some() {
+            variables.push(clients::examples::build_porcupine()?);
+        }
         if has(tiers::RUST_EXAMPLE) {
             variables.push(clients::examples::build_rust()?);
         }

@@ -38,6 +38,7 @@ pub const RESTIC: &str = "e2e examples::restic::";
 /// Tests of the programs in `examples/`, which have to be built first.
 pub const GO_EXAMPLE: &str = "e2e examples::lock::go_";
 pub const RUST_EXAMPLE: &str = "e2e examples::lock::rust_";
+pub const PORCUPINE: &str = "e2e examples::porcupine::";
 
 const FAILOVER_SPEED: &str = "e2e kubernetes::failover::speed::";
 const SERVICES_SPEED: &str = "node-agent/runtime services::one_change_among_thousands_";
@@ -57,6 +58,7 @@ const SLOW: &[&str] = &[
     CURRENT_ETCD,
     GO_EXAMPLE,
     RUST_EXAMPLE,
+    PORCUPINE,
     // Whole clusters, except the one of `kubernetes::services`.
     "e2e compatibility::operated_cluster::",
     "e2e compatibility::rolling_upgrade::",
@@ -96,6 +98,7 @@ const SLOW: &[&str] = &[
     "e2e program::bench::",
     "e2e program::bench_verify::",
     "e2e program::bench_failover::",
+    "e2e program::verify::",
     "e2e program::hostile_clients::",
     "e2e program::memory::",
     "e2e store::heavy_requests::",
@@ -278,7 +281,10 @@ pub fn needs_all_clients(title: &str) -> bool {
 }
 
 pub fn needs_go(title: &str) -> bool {
-    matches_any(&[ETCD_GO_SAMPLE, ETCD_GO, GO_EXAMPLE, KUBELET], title)
+    matches_any(
+        &[ETCD_GO_SAMPLE, ETCD_GO, GO_EXAMPLE, PORCUPINE, KUBELET],
+        title,
+    )
 }
 
 pub fn runs_alone(title: &str) -> bool {

@@ -1,4 +1,4 @@
-//! Builds the programs in `examples/` for `tests/examples/lock.rs`.
+//! Builds the programs in `examples/` for `tests/examples`.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -26,7 +26,17 @@ pub fn build_go() -> Result<(&'static str, PathBuf), Failure> {
     Ok(("KONTIKI_LOCK_GO", program))
 }
 
-/// Runs in the example's module. The flags are those of [`crate::etcd`], to share Go's build cache.
+/// Returns the variable that names the program.
+pub fn build_porcupine() -> Result<(&'static str, PathBuf), Failure> {
+    step("building the model for Porcupine");
+    let program = cache().join("suites/porcupine");
+    let module = workspace().join("examples/porcupine");
+    run(go("build").current_dir(module).arg("-o").arg(&program))?;
+
+    Ok(("KONTIKI_PORCUPINE", program))
+}
+
+/// Runs in the lock's module. The flags are those of [`crate::etcd`], to share Go's build cache.
 pub fn go(subcommand: &str) -> Command {
     let mut go = Command::new("go");
     go.current_dir(workspace().join("examples/lock-go"))
