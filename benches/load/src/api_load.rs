@@ -29,6 +29,9 @@ const IMPATIENT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A cluster that takes longer to serve has failed.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
+const RIVALRY: f64 = 0.5;
+/// A client with a private object only writes, which costs more.
+const PRIVATE_SLOWDOWN: u32 = 2;
 
 pub struct Settings {
     /// Each must have `default_retry` off, or it would repeat a write that got 504.
@@ -73,6 +76,8 @@ struct Pace {
     /// The client that at times sends the same write at the same moment, as two replicas of a
     /// controller would. Clients that pause would otherwise rarely race when a fault strikes.
     rival: usize,
+    /// The share of the writes that the rival sends too, of those that it can.
+    rivalry: f64,
     random: StdRng,
 }
 
@@ -117,14 +122,23 @@ impl ApiLoad {
         let objects = 2 + (settings.seed % 5) as u16;
         let workload = |client| Workload::new(client, objects, settings.seed);
         let mut clients = JoinSet::new();
-        for client in 0..settings.clients {
+        // After the clients that contend, each server has one with a private object.
+        let count = settings.clients + servers;
+        for client in 0..count {
+            let is_private = client >= settings.clients;
+            let (workload, think_time) = if is_private {
+                let think_time = PRIVATE_SLOWDOWN * settings.think_time;
+                (Workload::private(client, settings.seed), think_time)
+            } else {
+                (workload(client), settings.think_time)
+            };
             let pace = Pace {
-                think_time: settings.think_time,
-                rival: settings.clients + 1 + client,
+                think_time,
+                rival: count + 1 + client,
+                rivalry: if is_private { 1.0 } else { RIVALRY },
                 random: StdRng::seed_from_u64(settings.seed ^ (client as u64) << 32),
             };
-            let shared = shared.clone();
-            clients.spawn(shared.work(client, workload(client), pace));
+            clients.spawn(shared.clone().work(client, workload, pace));
         }
         clients.spawn(shared.clone().inform());
 
@@ -135,8 +149,8 @@ impl ApiLoad {
             shared,
             clients,
             recorders,
-            own: settings.clients,
-            workload: workload(settings.clients),
+            own: count,
+            workload: workload(count),
         })
     }
 
@@ -275,7 +289,7 @@ impl Shared {
             let is_patient = request.is_write() && client >= self.servers;
             let limit = if is_patient { PATIENT } else { IMPATIENT };
 
-            let has_rival = can_be_rivalled(&request) && pace.random.random_ratio(1, 2);
+            let has_rival = can_be_rivalled(&request) && pace.random.random_bool(pace.rivalry);
             let rival_server = pace.random.random_range(0..self.servers);
             let rival = async {
                 if has_rival {

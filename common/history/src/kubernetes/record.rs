@@ -191,6 +191,15 @@ impl Name {
     pub(super) fn fixed(number: u16) -> Self {
         Self(format!("{}{number}", Self::PREFIX))
     }
+
+    pub(super) fn private(client: usize) -> Self {
+        Self(format!("{}private-{client}", Self::PREFIX))
+    }
+
+    pub(super) fn is_private(&self) -> bool {
+        let rest = self.0.strip_prefix(Self::PREFIX);
+        rest.is_some_and(|rest| rest.starts_with("private-"))
+    }
 }
 
 impl Mark {

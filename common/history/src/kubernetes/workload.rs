@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::record::NOT_FOUND;
+use super::record::{CONFLICT, NOT_FOUND};
 use super::{Content, ListForm, Mark, Name, Object, Outcome, Request, ResourceVersion, Response};
 
 /// Each client has its own range of marks.
@@ -49,12 +49,25 @@ impl Workload {
         }
     }
 
+    /// Only increments an object that no other workload changes. That object keeps its state through
+    /// an outage, so a write that a server repeats afterwards meets the result of an equal one.
+    pub fn private(client: usize, seed: u64) -> Self {
+        Self {
+            names: vec![Name::private(client)],
+            ..Self::new(client, 1, seed)
+        }
+    }
+
     pub fn next_request(&mut self) -> Request {
         if let Some(request) = self.follow_up.take() {
             return request;
         }
 
         let name = self.names[self.random.random_range(0..self.names.len())].clone();
+        if name.is_private() {
+            return self.increment(name);
+        }
+
         match self.random.random_range(0..100) {
             0..35 => Request::Get { name },
             35..50 => Request::List(self.list_form()),
@@ -104,6 +117,12 @@ impl Workload {
             }
             Outcome::Done(Response::Deleted(_)) => self.forget(request),
             Outcome::Failed(status) if status.code == NOT_FOUND => self.forget(request),
+            Outcome::Failed(status) if status.code == CONFLICT => {
+                // Without lists, only a get tells the new version.
+                if let Some(name) = request.name().filter(|name| name.is_private()) {
+                    self.seen.remove(name);
+                }
+            }
             Outcome::Failed(_)
             | Outcome::Unsent
             | Outcome::Unanswered(_)
@@ -156,7 +175,10 @@ impl Workload {
     }
 
     fn tend_generated(&mut self) -> Request {
-        let generated = self.seen.keys().filter(|name| !self.names.contains(name));
+        let generated = self
+            .seen
+            .keys()
+            .filter(|name| !self.names.contains(name) && !name.is_private());
         let Some(name) = generated.choose(&mut self.random).cloned() else {
             return Request::List(ListForm::Latest);
         };
