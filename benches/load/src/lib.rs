@@ -21,6 +21,7 @@ mod output;
 pub mod api_load;
 mod clean_up;
 mod clock;
+mod commands;
 mod compare;
 mod disk;
 mod distance;

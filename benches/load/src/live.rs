@@ -7,7 +7,6 @@
 
 mod application;
 mod clients;
-mod console;
 mod findings;
 mod gaps;
 mod latency;
@@ -17,7 +16,6 @@ mod members;
 mod observations;
 mod page;
 mod script;
-mod shell;
 mod summary;
 
 use std::time::Duration;
@@ -29,12 +27,13 @@ use kontiki_etcd_client::locate::Choice;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use self::clients::Clients;
-use self::console::Console;
+
 use self::findings::Findings;
 use self::load::Load;
 use self::observations::{Ending, Observations};
 use self::script::Script;
 use crate::access::Access;
+use crate::commands::Console;
 use crate::report::{self, Outcome, Report};
 use crate::servers::Server;
 use crate::signals::Signals;

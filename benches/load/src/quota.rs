@@ -15,12 +15,14 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
+use crate::access::Access;
 use crate::connection::Connection;
+use crate::scrape::Scrape;
 use crate::servers::Server;
 use crate::units::{grouped, quantity};
 
 /// The loads leave the rest of the quota to other clients, and to the records of the clean-up.
-const QUOTA_SHARE_MAX: f64 = 0.8;
+pub(crate) const QUOTA_SHARE_MAX: f64 = 0.8;
 /// A store that does not tell its quota is taken to have etcd's default.
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// etcd before 3.6 has its quota only in its metrics.
@@ -153,6 +155,24 @@ impl Fullness {
     }
 }
 
+/// The quota of the member at `endpoint`, which has answered with this status.
+pub(crate) async fn bytes(status: &pb::StatusResponse, endpoint: &str, access: &Access) -> u64 {
+    let told = match status.db_size_quota {
+        0 => {
+            let metrics = access.metrics(endpoint).await.ok();
+            metrics.and_then(|text| Scrape::parse(&text).value(QUOTA_METRIC))
+        }
+        bytes => Some(bytes as f64),
+    };
+
+    match told {
+        Some(bytes) if bytes > 0.0 => bytes as u64,
+        // A negative quota is turned off.
+        Some(bytes) if bytes < 0.0 => u64::MAX,
+        _ => QUOTA_BYTES_DEFAULT,
+    }
+}
+
 /// Renews the allowance for as long as the account exists.
 async fn renew(account: Weak<Mutex<Account>>, gauges: Vec<Gauge>) -> Option<()> {
     loop {
@@ -181,19 +201,7 @@ impl Gauge {
         let connection = server.connect_to(member).await?;
         let status = status(&connection).await?;
 
-        let told = match status.db_size_quota {
-            0 => server
-                .scrape_one(member)
-                .await
-                .and_then(|it| it.value(QUOTA_METRIC)),
-            bytes => Some(bytes as f64),
-        };
-        let quota_bytes = match told {
-            Some(bytes) if bytes > 0.0 => bytes as u64,
-            // A negative quota is turned off.
-            Some(bytes) if bytes < 0.0 => u64::MAX,
-            _ => QUOTA_BYTES_DEFAULT,
-        };
+        let quota_bytes = bytes(&status, server.endpoint(member), server.access()).await;
 
         let gauge = Self {
             connection,

@@ -160,6 +160,10 @@ impl Server {
         &self.description
     }
 
+    pub(crate) fn access(&self) -> &Access {
+        &self.access
+    }
+
     pub(crate) fn name(&self) -> &str {
         &self.description.name
     }

@@ -11,7 +11,8 @@ use super::latency::{self, Fault, Latency};
 use super::load::Load;
 use super::losses::{self, Losses};
 use super::members::Missing;
-use super::observations::{Action, Election, Ending, Observations, Round, Step, is_done, is_write};
+use super::observations::{Election, Ending, Observations, Round, is_done, is_write};
+use crate::commands::{Action, Step};
 use crate::units::quantity;
 
 #[derive(Serialize)]

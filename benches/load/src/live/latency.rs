@@ -263,7 +263,8 @@ mod tests {
     use kontiki_history::{Key, Outcome, Request, Response, Value};
 
     use super::*;
-    use crate::live::observations::{Action, Round, Step};
+    use crate::commands::{Action, Step};
+    use crate::live::observations::Round;
 
     const MS: Duration = Duration::from_millis(1);
 

@@ -14,13 +14,11 @@ use tokio::time::timeout;
 
 use super::load::Room;
 use crate::access::Access;
+use crate::quota;
 use crate::{Program, connection};
 
 /// A member that takes longer to tell its status is left out.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// etcd's, for a store that does not tell its own.
-const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
-const QUOTA_METRIC: &str = "etcd_server_quota_backend_bytes ";
 
 pub(super) struct Members {
     /// Of all members by ID, escaped for a terminal.
@@ -182,31 +180,12 @@ async fn identify(url: &str, access: &Access) -> Result<Identity> {
     let status = timeout(STATUS_TIMEOUT, asking).await;
     let status = status.ok().context("no answer in time")??;
 
-    // etcd tells its quota in the status only from 3.6 on. A negative quota is none.
-    let quota_bytes = match status.db_size_quota {
-        0 => quota_metric(url, access)
-            .await
-            .unwrap_or(QUOTA_BYTES_DEFAULT),
-        told => told,
-    };
+    let quota_bytes = quota::bytes(&status, url, access).await;
     Ok(Identity {
         header: status.header.context("the response has no header")?,
         room: Room {
             used_bytes: status.db_size,
-            quota_bytes: if quota_bytes < 0 {
-                i64::MAX
-            } else {
-                quota_bytes
-            },
+            quota_bytes: quota_bytes.try_into().unwrap_or(i64::MAX),
         },
     })
-}
-
-async fn quota_metric(url: &str, access: &Access) -> Option<i64> {
-    let metrics = access.metrics(url).await.ok()?;
-    let value = metrics
-        .lines()
-        .find_map(|line| line.strip_prefix(QUOTA_METRIC))?;
-    let bytes = value.parse::<f64>().ok()? as i64;
-    (bytes != 0).then_some(bytes)
 }

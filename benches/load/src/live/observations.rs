@@ -1,6 +1,5 @@
 //! What a run has recorded, before anything is judged. Times count from the start of the clients.
 
-use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use serde::Serialize;
 
 use super::load::Load;
 use super::members::Missing;
+use crate::commands::Step;
 use crate::signals::Signals;
 
 #[derive(Default)]
@@ -70,22 +70,6 @@ pub(super) struct Round {
     pub heal: Option<Step>,
 }
 
-/// One run of one of the user's commands.
-#[derive(Clone, Serialize)]
-pub(super) struct Step {
-    pub name: Action,
-    pub at_s: f64,
-    pub until_s: f64,
-    pub error: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Action {
-    Fault,
-    Heal,
-}
-
 impl Ending {
     /// Turns a signal and a panic into an ending like any other, so that the healing follows.
     pub(super) async fn of(signals: &mut Signals, run: impl Future<Output = Self>) -> Self {
@@ -98,26 +82,6 @@ impl Ending {
 impl Round {
     pub(super) fn steps(&self) -> impl Iterator<Item = &Step> {
         std::iter::once(&self.fault).chain(&self.heal)
-    }
-}
-
-impl Step {
-    pub(super) fn new(name: Action, at: Duration) -> Self {
-        Self {
-            name,
-            at_s: at.as_secs_f64(),
-            until_s: at.as_secs_f64(),
-            error: None,
-        }
-    }
-}
-
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Fault => "fault",
-            Self::Heal => "heal",
-        })
     }
 }
 

@@ -5,8 +5,6 @@
 
 mod api;
 mod commands;
-mod console;
-mod shell;
 mod store;
 
 use std::path::PathBuf;
@@ -21,13 +19,12 @@ use self::store::Store;
 use super::round::{Cluster, Round};
 use super::{Arguments, FOR_NEW_CLUSTERS, Run};
 use crate::access::Access;
+use crate::commands::Console;
 use crate::signals::Signals;
 
 /// The duration is divided into equal rounds that are no longer.
 const ROUND_MAX: Duration = Duration::from_secs(20);
 const DURATION_MIN: Duration = Duration::from_secs(1);
-/// `timeout` and a terminal that closes send their signal twice.
-const ECHO_TIME: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -86,13 +83,16 @@ pub(super) async fn verify(arguments: &Arguments, seed: u64, run: &mut Run<'_>) 
     let start = Instant::now();
     for seed in (0..rounds).map(|round| seed.wrapping_add(round.into())) {
         let scope = format!("{:08x}", rand::random::<u32>());
-        let mut commands = Commands::new(&arguments.running, length, run.report.is_text());
+        let console = Console::open(run.report.is_text());
+        let mut commands = Commands::new(&arguments.running, length, &console);
         let playing = target.round(arguments, seed, &scope, &mut commands);
         let played = signals.interrupt(playing).await;
 
         // No signal interrupts the healing. A further one ends the clean-up.
         let outage = commands.finish().await;
         let cleaned = clean_up(&target, &scope, &mut signals).await;
+        // Its lines come before that of the round.
+        drop(console);
 
         let round = match played {
             Ok(round) => Round {
@@ -122,25 +122,14 @@ pub(super) async fn verify(arguments: &Arguments, seed: u64, run: &mut Run<'_>) 
 }
 
 async fn clean_up(target: &Target, scope: &str, signals: &mut Signals) -> Result<()> {
-    let mut removal = Box::pin(async {
+    let removal = async {
         match target {
             Target::Store(store) => store.remove(scope).await,
             Target::Api { api, .. } => api.remove(scope).await,
         }
-    });
-
-    // The first signal that counts comes after the echoes of the one that ended the round.
-    let deaf_until = Instant::now() + ECHO_TIME;
-    let removed = loop {
-        match signals
-            .interrupt(async { Ok(removal.as_mut().await) })
-            .await
-        {
-            Ok(removed) => break removed,
-            Err(_) if Instant::now() < deaf_until => {}
-            Err(interrupted) => break Err(interrupted),
-        }
     };
+
+    let removed = signals.interrupt_anew(removal).await;
     removed.with_context(|| match target {
         Target::Store(_) => format!("keys stay below {}/", store::directory(scope)),
         Target::Api { .. } => format!("the namespace {} stays", api::namespace(scope)),

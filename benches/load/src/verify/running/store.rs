@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use super::commands::Commands;
 use super::retry;
 use crate::access::Access;
+use crate::quota::{self, QUOTA_SHARE_MAX};
 use crate::servers::{Description, Server};
 use crate::verify::Arguments;
 use crate::verify::clients::{Clients, Settings};
@@ -27,10 +28,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// All but the one that is made of compactions.
 const WORKLOADS: [Workload; 3] = [Workload::General, Workload::Writes, Workload::Transactions];
-/// A store that does not tell its quota is taken to have etcd's default.
-const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
-/// No round begins on a fuller store.
-const QUOTA_PERCENT_MAX: i64 = 80;
 
 pub(super) struct Store {
     description: Description,
@@ -101,17 +98,15 @@ impl Store {
     /// A fault must not hit a cluster that lacks a member already, and writes must not fill it.
     async fn ensure_fit(&self) -> Result<()> {
         let mut clusters = Vec::new();
-        for status in self.statuses().await {
+        for (endpoint, status) in self.description.endpoints.iter().zip(self.statuses().await) {
             let status = status?;
             clusters.extend(status.header.map(|header| header.cluster_id));
 
-            let quota_bytes = match status.db_size_quota {
-                ..=0 => QUOTA_BYTES_DEFAULT,
-                told => told,
-            };
+            let quota_bytes = quota::bytes(&status, endpoint, &self.access).await;
             ensure!(
-                status.db_size < quota_bytes / 100 * QUOTA_PERCENT_MAX,
-                "the store has used {QUOTA_PERCENT_MAX} % of its quota: compact and defragment it first"
+                (status.db_size as f64) < quota_bytes as f64 * QUOTA_SHARE_MAX,
+                "the store has used {:.0} % of its quota: compact and defragment it first",
+                QUOTA_SHARE_MAX * 100.0
             );
         }
 

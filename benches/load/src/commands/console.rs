@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 const QUEUED_MAX: usize = 4096;
 
 /// Dropping it waits until all is printed.
-pub(super) struct Console {
+pub(crate) struct Console {
     /// `None` only during the drop.
     open: Option<(SyncSender<Text>, JoinHandle<()>)>,
 }
@@ -20,7 +20,7 @@ enum Text {
 
 impl Console {
     /// Without `is_text`, standard output is kept for the JSON.
-    pub(super) fn open(is_text: bool) -> Self {
+    pub(crate) fn open(is_text: bool) -> Self {
         let (queue, queued) = mpsc::sync_channel(QUEUED_MAX);
         let printer = std::thread::spawn(move || {
             for text in queued {
@@ -36,12 +36,12 @@ impl Console {
         }
     }
 
-    pub(super) fn say(&self, line: String) {
+    pub(crate) fn say(&self, line: String) {
         self.queue(Text::Line(line));
     }
 
     /// Passes on what one of the user's commands has printed.
-    pub(super) fn relay(&self, output: &[u8]) {
+    pub(crate) fn relay(&self, output: &[u8]) {
         let output = String::from_utf8_lossy(output).replace("\r\n", "\n");
         self.queue(Text::OfCommand(output.replace('\t', " ")));
     }

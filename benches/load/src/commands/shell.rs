@@ -18,8 +18,8 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
+use super::Action;
 use super::console::Console;
-use super::observations::Action;
 
 const RELAY_INTERVAL: Duration = Duration::from_millis(100);
 /// The most output that is relayed in one interval.
