@@ -8,9 +8,10 @@ use tokio::task::JoinSet;
 
 use crate::clock::{Clock, RealClock};
 use crate::connection::RETRY_PAUSE;
+use crate::generator::Generator;
 use crate::load::{Kind, Load};
 use crate::measure::{self, Latency, Meter, Sample, histogram, micros};
-use crate::open_loop::{Generator, OpenLoop};
+use crate::open_loop::OpenLoop;
 use crate::operations::{self, Keys, Known};
 use crate::quota::Space;
 use crate::servers::Server;

@@ -28,6 +28,7 @@ mod distance;
 mod drive;
 mod failover;
 mod fault;
+mod generator;
 mod isolation;
 mod kubernetes;
 mod live;

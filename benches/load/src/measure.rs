@@ -114,7 +114,9 @@ pub(crate) fn troubles(runs: &[&Sample]) -> Vec<String> {
         } else {
             &run.load
         };
-        let shortfall = run.open_loop.and_then(|it| it.shortfall(run));
+        let shortfall = run
+            .open_loop
+            .and_then(|it| it.shortfall(run.latency_us.p99));
         for trouble in run.errors_text().into_iter().chain(shortfall) {
             lines.push(format!("{subject}, round {}: {trouble}", run.round + 1));
         }

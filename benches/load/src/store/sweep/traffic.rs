@@ -14,7 +14,7 @@ use super::Course;
 use super::findings::{Run, WATCH, WRITE};
 use crate::connection::Connection;
 use crate::drive::{self, CONNECTIONS_MAX, Clients};
-use crate::open_loop::Generator;
+use crate::generator::Generator;
 use crate::operations::{KEYS, Keys, key, put};
 use crate::quota::Space;
 use crate::servers::Server;
