@@ -47,7 +47,7 @@ pub(super) async fn round(arguments: &Arguments, program: &Program, plan: &Plan)
         seed: plan.seed,
     })
     .await?;
-    let leaders = Leaders::observe(&server.endpoints, load.epoch());
+    let leaders = Leaders::observe(&server.endpoints, &Access::default(), load.epoch());
     let mut clients = Clients {
         load,
         endpoints: server.endpoints.clone(),

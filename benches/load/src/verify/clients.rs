@@ -10,14 +10,13 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use kontiki_api::etcdserverpb as pb;
-use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use kontiki_history::{Client, History, Mix, Operation, Outcome, Request, Response, Workload};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::episode::Traffic;
+use super::leaders::Leaders;
 use crate::access::Access;
 use crate::connection::{self, Connection};
 use crate::timeline::Leadership;
@@ -28,12 +27,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const THINK_TIME: Duration = Duration::from_millis(10);
 /// The same for [`Mix::Writes`], which keeps the members busy.
 const BUSY_THINK_TIME: Duration = Duration::from_millis(1);
-/// After a failure, and between two looks at a member.
+/// After a failure, and while waiting for the watchers.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A cluster that takes longer to serve has failed.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 const GUEST_NUMBERS: usize = 1 << 31;
-const POLLS_PER_REPLICA: u32 = 10;
+const REPLICA_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Whom the clients ask, and what.
 pub(super) struct Settings {
@@ -53,6 +52,7 @@ pub(super) struct Clients {
     /// They end by themselves, so that the history has every request that was sent.
     senders: JoinSet<()>,
     observers: JoinSet<()>,
+    leaders: Leaders,
     /// The client of [`Traffic`] and of [`Clients::settle`].
     own: Sender,
 }
@@ -66,7 +66,6 @@ struct Shared {
     /// The highest revision of a compaction that may have taken effect.
     compacted: AtomicI64,
     history: Mutex<History>,
-    leaders: Mutex<Vec<Leadership>>,
 }
 
 impl Settings {
@@ -97,7 +96,6 @@ impl Clients {
                 revision,
                 ..History::default()
             }),
-            leaders: Mutex::default(),
         });
 
         let Settings { mix, seed, .. } = shared.settings;
@@ -124,6 +122,11 @@ impl Clients {
         }
         Ok(Self {
             own: sender(count),
+            leaders: Leaders::observe(
+                &shared.settings.endpoints,
+                &shared.settings.access,
+                shared.start,
+            ),
             shared,
             senders,
             observers,
@@ -163,10 +166,8 @@ impl Clients {
     pub(super) async fn stop(mut self) -> (History, Vec<Leadership>) {
         self.observers.shutdown().await;
         self.stop_sending().await;
-        (
-            std::mem::take(&mut *self.shared.history.lock()),
-            std::mem::take(&mut *self.shared.leaders.lock()),
-        )
+        let history = std::mem::take(&mut *self.shared.history.lock());
+        (history, self.leaders.stop())
     }
 
     async fn stop_sending(&mut self) {
@@ -317,46 +318,18 @@ impl Sender {
     }
 }
 
-/// Notes when the member takes itself for the leader, and what it holds.
+/// Notes what the member holds, again and again.
 async fn observe(shared: Arc<Shared>, member: usize) {
     loop {
         let Some(connection) = shared.connect(member).await else {
             continue;
         };
-        let mut maintenance = MaintenanceClient::new(connection.clone());
-        let mut leading_since = None;
-        for poll in 0_u32.. {
-            sleep(POLL_INTERVAL).await;
-            let Some(status) = in_time(maintenance.status(pb::StatusRequest {})).await else {
-                break;
-            };
-            let status = status.into_inner();
-            let now = shared.now();
-            let leads = status
-                .header
-                .is_some_and(|header| header.member_id == status.leader);
-            let previous = std::mem::replace(&mut leading_since, leads.then_some(now));
-            if leads && let Some(from) = previous {
-                let mut leaders = shared.leaders.lock();
-                match leaders
-                    .iter_mut()
-                    .rfind(|known| known.member == member)
-                    .filter(|known| known.until == from)
-                {
-                    Some(known) => known.until = now,
-                    None => leaders.push(Leadership {
-                        member,
-                        from,
-                        until: now,
-                    }),
-                }
-            }
 
-            if poll % POLLS_PER_REPLICA == 0 {
-                let read = shared.settings.client(connection.clone()).replica(member);
-                let replica = in_time(read).await;
-                shared.history.lock().replicas.extend(replica);
-            }
+        let client = shared.settings.client(connection);
+        while let Some(replica) = in_time(client.replica(member)).await {
+            shared.history.lock().replicas.push(replica);
+            sleep(REPLICA_INTERVAL).await;
         }
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Notes which member of a store leads when, for the chart of a round whose clients use the API.
+//! Notes which member of a store leads when, for the chart of a round.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use crate::access::Access;
 use crate::connection;
 use crate::timeline::Leadership;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Leaders {
@@ -24,14 +24,15 @@ pub(super) struct Leaders {
 
 impl Leaders {
     /// Times count from `epoch`.
-    pub(super) fn observe(endpoints: &[String], epoch: Instant) -> Self {
+    pub(super) fn observe(endpoints: &[String], access: &Access, epoch: Instant) -> Self {
         let seen: Arc<Mutex<Vec<Leadership>>> = Arc::default();
         let mut observers = JoinSet::new();
         for (member, endpoint) in endpoints.iter().cloned().enumerate() {
             let seen = seen.clone();
+            let access = access.clone();
             observers.spawn(async move {
                 loop {
-                    poll(member, &endpoint, epoch, &seen).await;
+                    poll(member, &endpoint, &access, epoch, &seen).await;
                     sleep(POLL_INTERVAL).await;
                 }
             });
@@ -51,11 +52,11 @@ impl Leaders {
 async fn poll(
     member: usize,
     endpoint: &str,
+    access: &Access,
     epoch: Instant,
     seen: &Mutex<Vec<Leadership>>,
 ) -> Option<()> {
-    let access = Access::default();
-    let connected = timeout(REQUEST_TIMEOUT, connection::connect(&access, endpoint)).await;
+    let connected = timeout(REQUEST_TIMEOUT, connection::connect(access, endpoint)).await;
     let mut client = MaintenanceClient::new(connected.ok()?.ok()?);
 
     let mut term: Option<usize> = None;
