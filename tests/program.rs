@@ -5,7 +5,6 @@ mod bench;
 mod bench_failover;
 mod bench_faults;
 mod bench_report;
-mod bench_verify;
 mod hostile_clients;
 mod memory;
 mod python_clients;

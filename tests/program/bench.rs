@@ -442,7 +442,7 @@ fn verification_passes_unless_reads_are_serializable() {
 }
 
 /// Checks for processes, loop devices and files.
-pub(super) fn assert_nothing_left(dir: &Path) {
+pub(crate) fn assert_nothing_left(dir: &Path) {
     wait_for(
         "the members and their devices to be gone",
         Duration::from_secs(5),

@@ -1,6 +1,8 @@
-//! `kontiki bench verify` on the Kubernetes API, on running clusters, and on saved histories.
+//! `kontiki bench verify` with its own faults, on the Kubernetes API, on running clusters, and on
+//! saved histories.
 
 mod api;
+mod faults;
 mod running;
 mod saved;
 

@@ -96,7 +96,6 @@ const SLOW: &[&str] = &[
     "control/kinds/kontiki_kinds catalog::tests::malformed::",
     "control/controllers/kontiki_controllers extremes::",
     "e2e program::bench::",
-    "e2e program::bench_verify::",
     "e2e program::bench_failover::",
     "e2e program::verify::",
     "e2e program::hostile_clients::",
@@ -172,6 +171,9 @@ const GUARDS: &[&str] = &[
     "e2e operations::upgrade::failures::an_unfit_",
     "e2e operations::upgrade::rollout::an_interrupted_",
     "e2e program::bench::verification_",
+    "e2e program::bench_failover::verdicts::a_cluster_that_never_",
+    "e2e program::verify::faults::only_a_power_loss_",
+    "e2e program::verify::saved::histories_of_version_",
     "e2e store::etcd_process::",
     "e2e store::kube_pattern::",
     "e2e store::lost_log::",
@@ -212,6 +214,7 @@ const ALONE: &[&str] = &[
     "e2e program::bench::bottlenecks::",
     "e2e program::bench::comparisons::a_baseline_",
     "e2e program::bench::comparisons::a_second_",
+    "e2e program::bench::comparisons::every_benchmark_",
     "e2e program::bench::sweep::",
     // Its fixed rate of puts is more than a debug cluster sustains beside the floods of other
     // tests.

@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::bench::assert_nothing_left;
+use crate::program::bench::assert_nothing_left;
 use crate::support::{KONTIKI, client, text};
 
 struct Verified {

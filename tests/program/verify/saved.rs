@@ -96,3 +96,12 @@ fn a_bad_file_is_named_with_its_flaw() {
     fs::create_dir(dir.join("empty")).unwrap();
     verify(dir, &["--check=empty"]).assert(1, "empty has no history");
 }
+
+/// A program that wrote version 1 has recorded them. The store's is cut short after its violation.
+#[test]
+fn histories_of_version_1_keep_their_verdicts() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/program/verify/version-1");
+
+    verify(&dir, &["--check=round-1-store.json"]).assert(1, "#64 was answered at r24");
+    verify(&dir, &["--check=round-2-api.json"]).assert(0, "\npassed\n");
+}

@@ -53,7 +53,7 @@ const USERS: &[(&str, &[&str])] = &[
         &[
             "e2e operations::drill::",
             "e2e program::bench::",
-            "e2e program::bench_verify::",
+            "e2e program::verify::",
             "benches/load/kontiki_bench disk::",
             "node-agent/pods quota::",
         ],
