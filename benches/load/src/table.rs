@@ -7,9 +7,8 @@ use kontiki_output::{Style, print_styled};
 use crate::compare::{Comparison, Verdict, median};
 use crate::failover::Trial;
 use crate::measure::{self, Sample};
-use crate::report::figures::{FEW_SAMPLES_NOTE, marked};
 use crate::servers::Description;
-use crate::units::{quantity, time};
+use crate::units::{FEW_SAMPLES_NOTE, marked, quantity, time};
 
 /// Indented lines with aligned cells. The columns in `numeric` are aligned to the right.
 pub(crate) fn columns<const N: usize>(

@@ -142,6 +142,18 @@ pub(crate) fn grouped(whole: f64) -> String {
     digits
 }
 
+/// Explains the mark on a percentile with too few samples.
+pub(crate) const FEW_SAMPLES_NOTE: &str = "* From too few samples: p90 needs 30, p99 300, and p99.9 3,000. A longer --duration gives more.";
+
+/// Adds the mark that [`FEW_SAMPLES_NOTE`] explains.
+pub(crate) fn marked(text: String, has_too_few_samples: bool) -> String {
+    if has_too_few_samples {
+        text + "*"
+    } else {
+        text
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,9 +6,6 @@ use crate::compare::{interval, median};
 use crate::report::RUNS_FOR_NOISE;
 use crate::units;
 
-/// Explains the mark on a percentile with too few samples.
-pub(crate) const FEW_SAMPLES_NOTE: &str = "* From too few samples: p90 needs 30, p99 300, and p99.9 3,000. A longer --duration gives more.";
-
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Figure {
     /// The name is `SUBJECT/MEASURE`, such as `put:1/p99`.
@@ -160,9 +157,9 @@ impl Figure {
         units::exact_or_quantity(self.value, &self.unit)
     }
 
-    /// Returns the text with the mark that [`FEW_SAMPLES_NOTE`] explains, if it applies.
+    /// Returns the text with the mark that [`units::FEW_SAMPLES_NOTE`] explains, if it applies.
     pub(crate) fn marked_text(&self) -> String {
-        marked(self.text(), self.too_few_samples)
+        units::marked(self.text(), self.too_few_samples)
     }
 
     /// Returns half the width of the median's confidence interval, as a share of the median, or
@@ -180,15 +177,6 @@ impl Figure {
     pub(crate) fn noise_text(&self) -> String {
         let text = |noise: f64| format!("±{:.0} %", noise * 100.0);
         self.noise().map(text).unwrap_or_default()
-    }
-}
-
-/// Adds the mark that [`FEW_SAMPLES_NOTE`] explains.
-pub(crate) fn marked(text: String, has_too_few_samples: bool) -> String {
-    if has_too_few_samples {
-        text + "*"
-    } else {
-        text
     }
 }
 

@@ -3,9 +3,10 @@
 use std::fmt::Write as _;
 
 use super::baseline::Verdict;
-use super::figures::{FEW_SAMPLES_NOTE, Figure};
+use super::figures::Figure;
 use super::{Comparison, NOT_OPTIMISED, Summary};
 use crate::servers::Description;
+use crate::units::FEW_SAMPLES_NOTE;
 
 const STYLE: &str = "
 body{font:15px/1.5 system-ui,sans-serif;max-width:72rem;margin:2rem auto;padding:0 1rem;color:#222;background:#fff}

@@ -20,7 +20,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Server;
 use crate::connection::{RETRY_PAUSE, is_outage};
-use crate::operations::get;
 use crate::scrape::Scrape;
 
 /// The wait for the first member that serves. It is longer than an election with default settings.
@@ -161,7 +160,11 @@ impl Server {
 
         let mut kv = KvClient::new(connection);
         while !answer.serves {
-            match timeout(READ_TIMEOUT, kv.range(get("bench".into()))).await {
+            let get = pb::RangeRequest {
+                key: "bench".into(),
+                ..Default::default()
+            };
+            match timeout(READ_TIMEOUT, kv.range(get)).await {
                 Ok(Err(status)) if is_outage(&status) => sleep(RETRY_PAUSE).await,
                 // A missing permission is for the loads to report.
                 Ok(_) => answer.serves = true,

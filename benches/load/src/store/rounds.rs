@@ -16,10 +16,10 @@ use crate::isolation::Isolation;
 use crate::load::{self, Kind, Load, Loads};
 use crate::measure::Sample;
 use crate::progress::Progress;
-use crate::report::figures::FEW_SAMPLES_NOTE;
 use crate::report::{Outcome, RUNS_FOR_NOISE, Report};
 use crate::servers::{Description, Server, Servers};
 use crate::tally::Plan;
+use crate::units::FEW_SAMPLES_NOTE;
 use crate::{drive, table};
 
 const DURATION: Duration = Duration::from_secs(5);

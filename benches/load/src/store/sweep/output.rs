@@ -5,10 +5,9 @@ use std::fmt::Write as _;
 use super::findings::{Attempt, Limit, Run, Step, Sweep, Verdict};
 use crate::measure::Sample;
 use crate::plots::{self, LatencyAtRate};
-use crate::report::figures::{FEW_SAMPLES_NOTE, marked};
 use crate::report::page::{escaped, paragraph, section};
 use crate::table;
-use crate::units::{grouped, quantity, time};
+use crate::units::{FEW_SAMPLES_NOTE, grouped, marked, quantity, time};
 
 const TITLES: [&str; 8] = [
     "",
