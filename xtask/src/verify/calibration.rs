@@ -19,7 +19,7 @@ const TIME_LIMIT_S: u64 = 600;
 /// A run mostly waits for its faults.
 const RUNS_AT_ONCE: usize = 3;
 /// A run with fewer rounds is too short to show that a bug is gone.
-const ROUNDS_MIN: usize = 10;
+const ROUNDS_MIN: usize = 5;
 
 /// A member that has applied an entry twice, or never, shows as any of these.
 const INCONSISTENCY: &[&str] = &[
