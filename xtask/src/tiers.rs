@@ -221,6 +221,7 @@ const ALONE: &[&str] = &[
     "e2e program::bench::every_load_",
     "e2e program::bench_failover::verdicts::a_quiet_run_",
     "e2e program::bench_failover::verdicts::a_repeated_delay_",
+    "e2e program::verify::running::a_fault_that_does_nothing_",
     "e2e store::rolling_restart::",
     "e2e store::stalls::a_stall_",
     "e2e store::stalls::timeouts_",

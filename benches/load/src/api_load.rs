@@ -66,6 +66,8 @@ struct Shared {
     end: AtomicU64,
     /// The highest version that a recorder has reached.
     recorded: AtomicU64,
+    /// The highest version that a recorder has needed, and found compacted.
+    compacted: AtomicU64,
     /// The changes that no server would deliver, and that were read from lists.
     listed_changes: AtomicUsize,
 }
@@ -115,6 +117,7 @@ impl ApiLoad {
             }),
             stopping: AtomicBool::new(false),
             end: AtomicU64::new(u64::MAX),
+            compacted: AtomicU64::new(0),
             recorded: AtomicU64::new(version.0),
             listed_changes: AtomicUsize::new(0),
         });
@@ -244,7 +247,9 @@ impl ApiLoad {
         };
 
         self.shared.end.store(end.0, Ordering::Relaxed);
-        while self.recorded() < end {
+        // A gap that a compaction has made is no fault of the servers. The checker reports it.
+        let is_lost = || self.shared.compacted.load(Ordering::Relaxed) >= self.recorded().0;
+        while self.recorded() < end && !is_lost() {
             ensure!(
                 Instant::now() < deadline,
                 "no watch goes beyond {}, but the last write is at {end}",

@@ -153,6 +153,10 @@ async fn observe(
     };
     let ending = Ending::of(signals, running).await;
     let rounds = script.finish().await;
+    let ending = match ending {
+        Ending::Interrupted if arguments.fault.is_some() && rounds.is_empty() => Ending::Untested,
+        ending => ending,
+    };
 
     // After a further signal, the findings say what is unknown.
     let _ = signals.interrupt_anew(clients.settle()).await;

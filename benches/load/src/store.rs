@@ -33,6 +33,8 @@ use crate::{Program, clean_up, runtime};
 
 /// Time for the puts of interrupted clients to take effect, so that the clean-up finds them.
 const STRAGGLER_TIME: Duration = Duration::from_millis(300);
+/// Far more than one thread can send. Each operation that is never sent still takes time to count.
+const RATE_MAX: i64 = 10_000_000;
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -91,7 +93,7 @@ pub(crate) struct Arguments {
     /// Open loop: start this many operations per second regardless of responses, and measure
     /// latency from when each was due. The load `sweep` takes several, such as 500,1000,2000
     /// [default there: doubling from 250 until the server gives out].
-    #[arg(long, value_name = "PER_SECOND", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "PER_SECOND", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=RATE_MAX))]
     rate: Vec<u32>,
     /// The p99 of writes and of events for which the load `sweep` finds the highest rate [default:
     /// 50ms].
@@ -171,6 +173,10 @@ impl Arguments {
     }
 
     fn loads(&self) -> Result<Loads> {
+        for (flag, time) in [("--duration", self.duration), ("--max-p99", self.max_p99)] {
+            ensure!(time != Some(Duration::ZERO), "{flag} must be more than 0");
+        }
+
         let owned = self.starts_servers();
         ensure!(
             owned || self.round_trip.is_none(),

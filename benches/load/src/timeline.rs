@@ -63,11 +63,6 @@ pub(crate) struct Mark {
     pub at: Duration,
 }
 
-pub(crate) fn sections(charts: &[Chart]) -> String {
-    let each = charts.iter().map(|chart| section(chart, "fault", &[]));
-    each.collect()
-}
-
 /// The legend calls the bands `band_name`.
 pub(crate) fn section(chart: &Chart, band_name: &str, marks: &[Mark]) -> String {
     let class = if chart.has_passed { "better" } else { "worse" };

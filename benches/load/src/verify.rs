@@ -19,6 +19,7 @@ mod round;
 mod running;
 mod saved;
 mod schedule;
+mod signs;
 mod store;
 mod verdict;
 

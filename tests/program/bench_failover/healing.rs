@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use super::{failover, keys};
 use crate::support::dev::TIMEOUT;
 use crate::support::store::StoreCluster;
-use crate::support::wait_for;
+use crate::support::{Process, wait_for};
 
 /// It prints, and waits for the test, before it thaws the member.
 const HEAL: &str = "echo healing; echo >>healing; until [ -e go ]; do sleep 0.05; done; \
@@ -150,4 +150,24 @@ async fn on_a_terminal_a_command_can_ask_and_ctrl_c_spares_the_healing() {
 
     run.let_heal();
     run.assert_cleaned_up();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_signal_before_the_fault_fails_the_run() {
+    let mut cluster = StoreCluster::start(1).await;
+    let endpoints = cluster.endpoints();
+    let mut command = failover(&mut cluster, &endpoints);
+    command.args(["--duration=1h", "--fault=true"]);
+    let log = cluster.path().join("bench.log");
+    let mut bench = Process::spawn("bench", &mut command, &log);
+
+    wait_for("the first keys", TIMEOUT, || {
+        (!keys(&cluster).is_empty()).then_some(())
+    });
+    assert_eq!(bench.terminate(TIMEOUT).code(), Some(1));
+    let said = std::fs::read_to_string(log).unwrap();
+    assert!(
+        said.contains("a signal came before --fault had run"),
+        "{said}"
+    );
 }

@@ -85,6 +85,9 @@ async fn each_verdict_says_what_has_happened() {
     // Nothing was compacted.
     etcdctl.run(&["get", "old", "--rev=1"]);
 
+    let twice = format!("--endpoints={0},{0}", store.endpoints());
+    verify(store.path(), &[&twice]).assert(1, "names the member at");
+
     let failed = run(
         &store,
         &["--duration=1s", "--fault=exit 7", "--heal=touch healed"],
@@ -138,4 +141,15 @@ async fn a_signal_behind_a_closed_pipe_still_heals_and_cleans_up() {
     assert_eq!(child.wait().unwrap().code(), Some(1));
     assert!(store.path().join("healed").exists());
     assert_eq!(keys(&store), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fault_that_does_nothing_is_named() {
+    let store = start(1).await;
+
+    let ran = run(
+        &store,
+        &["--duration=5s", "--workloads=general", "--fault=true"],
+    );
+    ran.assert(0, "passed, but no fault was seen in 1 of 1 rounds");
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use http::StatusCode;
 use kontiki_history::kubernetes::{
     Delivery, Event, EventType, List, ListForm, Object, Outcome, Request, ResourceVersion,
     Response, Watch,
@@ -146,6 +147,10 @@ impl Shared {
         let request = Request::List(ListForm::Exact(version));
         match timeout(IMPATIENT, self.client.send(server, &request)).await {
             Ok(Outcome::Done(Response::List(list))) => Some(list),
+            Ok(Outcome::Failed(status)) if status.code == StatusCode::GONE.as_u16() => {
+                self.compacted.fetch_max(version.0, Ordering::Relaxed);
+                None
+            }
             _ => None,
         }
     }

@@ -204,6 +204,7 @@ impl Findings {
         let (list, why) = match self.ending {
             Ending::Complete => return,
             Ending::Interrupted => (&mut self.caveats, "a signal came"),
+            Ending::Untested => (&mut self.failures, "a signal came before --fault had run"),
             Ending::Unrecovered => (
                 &mut self.failures,
                 "the cluster lacked a leader or a member, so the next --fault did not run",

@@ -39,6 +39,8 @@ pub(super) enum Ending {
     #[default]
     Complete,
     Interrupted,
+    /// By a signal, before the first `--fault`.
+    Untested,
     /// The cluster was not fit for the next fault.
     Unrecovered,
     /// The store came too close to its quota.

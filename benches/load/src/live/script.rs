@@ -66,7 +66,8 @@ impl<'a> Script<'a> {
             let (_, outage) = self.outages.push_mut((began, outage));
             outage.wait().await;
             if heal.is_some() {
-                sleep_until(start + HEAL_AT * fifth).await;
+                // The fault gets time to show even after a slow command.
+                sleep_until((start + HEAL_AT * fifth).max(clients.now() + fifth)).await;
                 outage.heal().await;
             }
 

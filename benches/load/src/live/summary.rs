@@ -343,7 +343,7 @@ impl Findings {
             if let Some(error) = &own.first_error {
                 let _ = writeln!(
                     text,
-                    "  through {}: {} of {}, first {}",
+                    "  through {}: {} of {}; the first was {}",
                     own.member,
                     own.errors,
                     own.requests,

@@ -51,7 +51,7 @@ pub(super) fn html(summary: &Summary, sections: &str) -> String {
     );
 
     if !summary.origin.optimised {
-        page += &paragraph("worse", &format!("Warning: {NOT_OPTIMISED}"));
+        page += &paragraph("warning", &format!("Warning: {NOT_OPTIMISED}"));
     }
     for failure in summary.failures {
         page += &paragraph("worse", &format!("Failed: {failure}"));

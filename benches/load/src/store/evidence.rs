@@ -16,6 +16,10 @@ const SYNC_METRIC: &str = "etcd_disk_wal_fsync_duration_seconds";
 const CPU_METRIC: &str = "process_cpu_seconds_total";
 /// A probe also waits for the CPU at both ends. The fastest probes show the network alone.
 const ROUND_TRIP_QUANTILE: f64 = 0.1;
+/// With all cores this busy under a single client, every probe waits for one, for up to
+/// [`CORE_WAIT_MAX_US`].
+const SATURATED_SHARE: f64 = 0.9;
+const CORE_WAIT_MAX_US: f64 = 20_000.0;
 const CONNECT_TRIES: usize = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The members' other work is measured for this long.
@@ -65,12 +69,20 @@ pub(super) async fn of(
     let member_cores = |seen: &Seen| (median(&seen.member_cores) - cores_at_rest).max(0.0);
     let cores = member_cores(alone) + typical(&alone.client_cores).unwrap_or(0.0);
 
+    let round_trip_us = typical(&alone.peer_round_trip_us).unwrap_or(0.0) + client_round_trip_us;
+    let is_saturated = is_local && typical(&alone.machine_busy) > Some(SATURATED_SHARE);
+    let may_be_scheduling = is_saturated && round_trip_us < CORE_WAIT_MAX_US;
+
     Evidence {
         write_us: median(&alone.latency_us),
         loaded_write_us: median(&crowded.latency_us),
         sync_us: typical(&alone.sync_us),
         loaded_sync_us: typical(&crowded.sync_us),
-        round_trip_us: typical(&alone.peer_round_trip_us).unwrap_or(0.0) + client_round_trip_us,
+        round_trip_us: if may_be_scheduling {
+            0.0
+        } else {
+            round_trip_us
+        },
         cpu_us: cores * 1e6 / median(&alone.per_second),
         loaded_member_cores: member_cores(crowded),
         machine_busy: typical(&crowded.machine_busy).filter(|_| is_local),

@@ -151,7 +151,11 @@ fn no_verdict(why: impl Display) -> Vec<Finding> {
 fn api_findings(history: &kubernetes::History) -> Vec<Finding> {
     let violations = match kubernetes::check(history) {
         Ok(violations) => violations,
-        Err(gap) => return no_verdict(gap),
+        Err(gap) => {
+            return no_verdict(format_args!(
+                "{gap}; a compaction may have removed the rest"
+            ));
+        }
     };
 
     let finding = |(violation, explanation): (&kubernetes::Violation, String)| Finding {

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::episode::Injected;
 use super::recording::Recording;
+use super::signs;
 use crate::servers::Description;
-use crate::timeline::{self, Band, Chart, Leadership};
+use crate::timeline::{self, Band, Chart, Leadership, Mark};
 
 /// The anomaly of a round that has ended early.
 const NO_RECOVERY: &str = "no-recovery";
@@ -86,13 +87,14 @@ impl Round {
     pub(super) fn findings(&self) -> Vec<Finding> {
         let ended_early = self.error.iter().map(|error| Finding {
             anomaly: NO_RECOVERY.to_owned(),
-            explanation: format!("{error:#}"),
+            // It may end with a member's log, of which no line must pass for the command's own.
+            explanation: format!("{error:#}").replace('\n', "\n  "),
             violation: None,
         });
 
         let failed_command = self.cluster.failure().map(|failure| Finding {
             anomaly: FAILED_COMMAND.to_owned(),
-            explanation: failure.clone(),
+            explanation: failure.replace('\n', "\n  "),
             violation: None,
         });
 
@@ -102,6 +104,12 @@ impl Round {
             .chain(failed_command)
             .chain(ended_early)
             .collect()
+    }
+
+    /// Whether `--fault` has run, but the clients have noticed nothing of it.
+    pub(super) fn has_unseen_fault(&self) -> bool {
+        let outage = self.cluster.outage();
+        outage.is_some_and(|it| !signs::show(it, &self.history.charted(), &self.leaders))
     }
 
     pub(super) fn counts(&self) -> Counts {
@@ -135,7 +143,16 @@ impl Round {
             });
         }
 
-        timeline::sections(&[Chart {
+        let mark = |finding: &Finding| {
+            Some(Mark {
+                label: finding.anomaly.clone(),
+                at: finding.violation.as_ref()?.at,
+            })
+        };
+        let mut marks: Vec<Mark> = findings.iter().filter_map(mark).collect();
+        marks.sort_by_key(|mark| mark.at);
+
+        let chart = Chart {
             title,
             summary: format!("{}. {}", self.setting, self.counts()),
             verdict: match findings {
@@ -148,7 +165,8 @@ impl Round {
             leaders: self.leaders.clone(),
             history: &self.history.charted(),
             violation: findings.iter().find_map(|it| it.violation.as_ref()),
-        }])
+        };
+        timeline::section(&chart, "fault", &marks)
     }
 }
 

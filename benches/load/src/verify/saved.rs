@@ -237,6 +237,12 @@ impl<'a> File<'a> {
 
     fn validate(&self) -> Result<()> {
         self.history.validate()?;
+        for text in [&self.server.name, &self.setting] {
+            ensure!(
+                !text.contains(char::is_control),
+                "{text:?} has a control character"
+            );
+        }
 
         let charted = self.history.charted();
         let operations = charted.operations.iter();

@@ -29,6 +29,8 @@ pub(super) struct Verdict {
     /// Whether the benchmark has started the clusters, and so has chosen the faults.
     pub is_started: bool,
     rounds: usize,
+    /// The rounds in which the clients have noticed nothing of `--fault`.
+    unseen_faults: usize,
     counts: Counts,
     injected: BTreeSet<Fault>,
 }
@@ -55,6 +57,7 @@ impl Verdict {
             sections: String::new(),
             is_started: matches!(first.cluster, Cluster::Started),
             rounds: 0,
+            unseen_faults: 0,
             counts: Counts::default(),
             injected: BTreeSet::new(),
         }
@@ -65,6 +68,7 @@ impl Verdict {
     pub(super) fn add(&mut self, round: &Round, ended_after: Duration) -> String {
         let findings = round.findings();
         self.rounds += 1;
+        self.unseen_faults += usize::from(round.has_unseen_fault());
         self.counts += round.counts();
         self.injected.extend(round.faults.iter().map(|it| it.fault));
 
@@ -129,6 +133,11 @@ impl Verdict {
         };
         match (&self.anomalies[..], self.is_complete) {
             ([], true) if self.counts.faults == 0 => "passed, but no fault was injected".to_owned(),
+            ([], true) if self.unseen_faults > 0 => format!(
+                "passed, but no fault was seen in {} of {} rounds: --fault caused no unknown outcome, pause, \
+                 slowdown or change of leader",
+                self.unseen_faults, self.rounds
+            ),
             ([], true) => "passed".to_owned(),
             ([], false) => "unfinished: the rounds that ran had no violation".to_owned(),
             (all, _) => all.iter().map(failed).collect::<Vec<_>>().join("\n"),

@@ -495,9 +495,10 @@ impl<'a> Evidence<'a> {
         let Some(slot) = self.slot(revision) else {
             let explanation =
                 format!("{source} has a change at r{revision}, but the run began after that");
+            // The store has forgotten the first use of that revision.
             return Err(violation(
                 self.history,
-                source.guarantee(Guarantee::Revisions),
+                source.guarantee(Guarantee::Durability),
                 &[source],
                 explanation,
             ));

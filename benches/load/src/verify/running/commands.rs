@@ -48,7 +48,8 @@ impl<'a> Commands<'a> {
             self.outage.insert(outage).wait().await;
         }
 
-        sleep_until(heal_at.into()).await;
+        // The fault gets time to show even after a slow command.
+        sleep_until(heal_at.max(Instant::now() + self.fifth).into()).await;
         if let Some(outage) = &mut self.outage {
             outage.heal().await;
         }

@@ -1,5 +1,6 @@
 //! A running store: its leader, and a round below a key prefix of its own.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -53,6 +54,15 @@ impl Store {
         let server = Server::at("cluster", &store).await?;
 
         let connection = connection::connect_to_any(access, store.endpoints.clone()).await?;
+        // A refusal comes before anything is written that would have to be removed.
+        let reader = Client::new(connection.clone()).within(&directory("probe"));
+        if let Err(status) = reader.revision().await {
+            bail!(
+                "cannot read below bench/verify/: {}; a store with a login needs --user",
+                status.message()
+            );
+        }
+
         let list = ClusterClient::new(connection)
             .member_list(pb::MemberListRequest::default())
             .await;
@@ -98,9 +108,15 @@ impl Store {
     /// A fault must not hit a cluster that lacks a member already, and writes must not fill it.
     async fn ensure_fit(&self) -> Result<()> {
         let mut clusters = Vec::new();
+        let mut members = BTreeSet::new();
         for (endpoint, status) in self.description.endpoints.iter().zip(self.statuses().await) {
             let status = status?;
-            clusters.extend(status.header.map(|header| header.cluster_id));
+            let header = status.header.context("the response has no header")?;
+            clusters.push(header.cluster_id);
+            ensure!(
+                members.insert((header.cluster_id, header.member_id)),
+                "--endpoints names the member at {endpoint} twice"
+            );
 
             let quota_bytes = quota::bytes(&status, endpoint, &self.access).await;
             ensure!(

@@ -347,7 +347,7 @@ fn each_change_takes_the_next_revision() {
         .breaks(Revisions, &[0]);
     story()
         .wrote(put(0, 10), Revision::MIN)
-        .breaks(Revisions, &[0]);
+        .breaks(Durability, &[0]);
 }
 
 #[test]
