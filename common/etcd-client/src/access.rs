@@ -17,6 +17,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Request, Status};
 
+use crate::logins::Logins;
 use crate::tls_probe::{is_listening, speaks_tls};
 
 const CERTIFICATES_ADVICE: &str = "on a server of Kontiki, run this as root, or load the cluster's etcdctl.env; \
@@ -54,6 +55,9 @@ pub struct Access {
         requires = "user"
     )]
     password: Option<String>,
+    /// Clones share it.
+    #[arg(skip)]
+    logins: Logins,
 }
 
 impl Access {
@@ -97,7 +101,7 @@ impl Access {
     pub async fn connect(&self, endpoint: &str) -> Result<Connection> {
         let channel = self.channel(endpoint).await?;
         let token = self
-            .log_in(&channel)
+            .log_in(&channel, endpoint)
             .await?
             .map(|token| token.parse())
             .transpose()
@@ -112,7 +116,7 @@ impl Access {
     pub async fn token(&self, endpoint: &str) -> Result<Option<String>> {
         match self.user {
             None => Ok(None),
-            Some(_) => self.log_in(&self.channel(endpoint).await?).await,
+            Some(_) => self.log_in(&self.channel(endpoint).await?, endpoint).await,
         }
     }
 
@@ -227,7 +231,7 @@ impl Access {
         )?)
     }
 
-    async fn log_in(&self, channel: &Channel) -> Result<Option<String>> {
+    async fn log_in(&self, channel: &Channel, endpoint: &str) -> Result<Option<String>> {
         let Some((name, password)) = self.credentials()? else {
             return Ok(None);
         };
@@ -236,10 +240,17 @@ impl Access {
             name: name.clone(),
             password,
         };
-        let answer = AuthClient::new(channel.clone()).authenticate(request).await;
-        let answer = answer
-            .map_err(|status| anyhow::anyhow!("cannot log in as {name}: {}", status.message()))?;
-        Ok(Some(answer.into_inner().token))
+        let authenticate = async {
+            let answer = AuthClient::new(channel.clone()).authenticate(request).await;
+            let answer = answer.map_err(|status| {
+                anyhow::anyhow!("cannot log in as {name}: {}", status.message())
+            })?;
+            Ok(answer.into_inner().token)
+        };
+        self.logins
+            .share(endpoint, &name, authenticate)
+            .await
+            .map(Some)
     }
 
     fn credentials(&self) -> Result<Option<(String, String)>> {

@@ -8,4 +8,5 @@
 pub mod access;
 pub mod connection;
 pub mod locate;
+mod logins;
 mod tls_probe;
