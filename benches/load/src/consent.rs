@@ -6,11 +6,20 @@
 use std::io::{self, IsTerminal as _};
 
 use anyhow::{Context as _, Result, ensure};
-use kontiki_etcd_client::locate::{Source, Store};
+use kontiki_etcd_client::locate::{Choice, Source, Store};
 use tokio::sync::oneshot;
 
+pub(crate) fn is_named(choice: &Choice) -> bool {
+    let Choice {
+        endpoints,
+        data_dir,
+        cluster,
+    } = choice;
+    endpoints.is_some() || data_dir.is_some() || cluster.is_some()
+}
+
 /// Fails unless the user agrees, or there is no terminal to ask on.
-pub(super) async fn ask(store: &Store) -> Result<()> {
+pub(crate) async fn ask(store: &Store) -> Result<()> {
     // The question goes to standard error, because standard output may be JSON.
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(());
@@ -24,7 +33,7 @@ pub(super) async fn ask(store: &Store) -> Result<()> {
     };
     eprint!(
         "This puts load on {place}.\n\
-         It writes below bench/, and other clients will slow down. --start measures new members instead.\n\
+         It writes below bench/, and other clients will slow down.\n\
          Continue? [y/N] "
     );
 

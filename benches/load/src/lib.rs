@@ -23,6 +23,7 @@ mod clean_up;
 mod clock;
 mod commands;
 mod compare;
+mod consent;
 mod disk;
 mod distance;
 mod drive;

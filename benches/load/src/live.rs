@@ -37,7 +37,7 @@ use crate::commands::Console;
 use crate::report::{self, Outcome, Report};
 use crate::servers::Server;
 use crate::signals::Signals;
-use crate::{Program, runtime};
+use crate::{Program, consent, runtime};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -62,6 +62,10 @@ pub(crate) struct Arguments {
     repeat: u32,
     #[command(flatten)]
     load: Load,
+    /// Do not ask before putting more than the default load on a cluster that no flag names. Only a
+    /// terminal is asked.
+    #[arg(short, long)]
+    yes: bool,
     /// Also poll this application. A status from 400 on, or no answer in three seconds, is a
     /// failure.
     #[arg(long, value_parser = application::url)]
@@ -118,6 +122,10 @@ async fn start(
     program: Program<'_>,
 ) -> Result<(Server, Clients)> {
     let mut store = members::locate(&arguments.store, &arguments.access, program).await?;
+    if arguments.load.exceeds_default() && !arguments.yes && !consent::is_named(&arguments.store) {
+        consent::ask(&store).await?;
+    }
+
     let members = members::find(&store.endpoints, &store.access).await?;
     store.endpoints.retain(|url| !members.silent.contains(url));
     let server = Server::at("A", &store).await?;

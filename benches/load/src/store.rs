@@ -7,7 +7,6 @@
 
 mod attendance;
 mod bottleneck;
-mod consent;
 mod evidence;
 mod overview;
 mod results;
@@ -29,7 +28,7 @@ use crate::load::{self, Kind, Loads};
 use crate::report::{self, Report};
 use crate::servers::{Server, Servers};
 use crate::signals::Signals;
-use crate::{Program, clean_up, runtime};
+use crate::{Program, clean_up, consent, runtime};
 
 /// Time for the puts of interrupted clients to take effect, so that the clean-up finds them.
 const STRAGGLER_TIME: Duration = Duration::from_millis(300);
@@ -153,15 +152,6 @@ fn urls(text: &str) -> Result<String> {
 }
 
 impl Arguments {
-    fn names_store(&self) -> bool {
-        let Choice {
-            endpoints,
-            data_dir,
-            cluster,
-        } = &self.store;
-        endpoints.is_some() || data_dir.is_some() || cluster.is_some()
-    }
-
     fn starts_servers(&self) -> bool {
         self.start || self.etcd_bin.is_some()
     }
@@ -281,7 +271,7 @@ async fn measure_started(rounds: Rounds<'_>) -> Result<()> {
 /// after a signal; a second signal ends the clean-up.
 async fn measure_running(rounds: Rounds<'_>, store: &Store, signals: &mut Signals) -> Result<()> {
     let arguments = rounds.arguments;
-    if !arguments.yes && !arguments.names_store() {
+    if !arguments.yes && !consent::is_named(&arguments.store) {
         signals.interrupt(consent::ask(store)).await?;
     }
 

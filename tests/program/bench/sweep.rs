@@ -113,3 +113,22 @@ fn flags_that_do_not_fit_the_loads_are_refused() {
         run_on(&cluster, line).assert_printed(expected);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_dies_fails_the_sweep() {
+    let mut cluster = StoreCluster::start(1).await;
+    let words = format!(
+        "sweep --rate=20 --duration=5s --warm-up=0s --endpoints={}",
+        cluster.endpoints()
+    );
+    let running = Running::start(&mut command(&words));
+
+    await_keys(&cluster, 0);
+    cluster.kill(0);
+    cluster.start_member(0);
+
+    running
+        .finish()
+        .exited_with(1)
+        .assert_printed("the sweep had errors");
+}

@@ -153,3 +153,22 @@ async fn a_fault_that_does_nothing_is_named() {
     );
     ran.assert(0, "passed, but no fault was seen in 1 of 1 rounds");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_ends_up_full_has_not_recovered_and_gets_no_further_round() {
+    let store = StoreCluster::start_with(1, &["--quota-backend-bytes=16000000"]).await;
+    let etcdctl = crate::support::programs::pinned("etcdctl");
+    let fill = format!(
+        "--fault=while head -c 750000 /dev/urandom | base64 | {} --endpoints={} put large; do :; done",
+        etcdctl.display(),
+        store.endpoints()
+    );
+
+    let filled = run(
+        &store,
+        &["--duration=2s", "--clients=1", "--workloads=writes", &fill],
+    );
+    filled.assert(1, "takes no write after the faults");
+    filled.assert(1, "database space exceeded");
+    run(&store, &["--duration=2s"]).assert(1, "beyond 80 % of its quota");
+}

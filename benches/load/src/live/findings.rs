@@ -407,6 +407,14 @@ mod tests {
     }
 
     #[test]
+    fn a_write_that_reuses_a_forgotten_revision_is_not_lost_itself() {
+        let mut seen = observed(&[100, 200, 300, 6000], &[ALL]);
+        seen.history.operations[3].outcome = Outcome::Done(Response::Written { revision: 30 });
+
+        assert_eq!(Findings::of(seen, None).losses.lost_writes, 1);
+    }
+
+    #[test]
     fn lost_and_repeated_writes_and_events_are_counted() {
         let judged = |watches: &[&[(u64, Revision)]]| {
             let Findings {

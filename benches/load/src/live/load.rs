@@ -39,6 +39,10 @@ impl Default for Load {
 }
 
 impl Load {
+    pub(super) fn exceeds_default(self) -> bool {
+        self.rate > RATE_DEFAULT || self.value_size.is_some()
+    }
+
     /// Between the writes through one member, and between its reads. Gaps are accurate to this.
     pub(super) fn interval(self) -> Duration {
         Duration::from_secs(1) / self.rate

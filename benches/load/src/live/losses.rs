@@ -1,7 +1,7 @@
 //! Counts the writes and events that were lost or repeated. The checker names only the first
 //! contradiction, and these counts say how large the damage is.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kontiki_history::{
@@ -80,12 +80,17 @@ pub(super) fn count(history: &History) -> Losses {
     let revisions: BTreeSet<Revision> = applied.iter().map(|(_, revision)| *revision).collect();
     let spans: Vec<_> = history.watches.iter().map(span).collect();
     let later = LaterRevisions::of(history);
+    let first_delivered = first_deliveries(history);
 
     let is_lost = |operation: &&Operation| match (&operation.request, &operation.outcome) {
         (Request::Put { value, .. }, Outcome::Done(Response::Written { revision })) => {
-            // Only a watch that has covered the revision can miss the write.
-            let is_unseen =
-                !values.contains(value) && spans.iter().any(|span| span.contains(revision));
+            // Only a watch that has covered the revision can miss the write. If it was past that
+            // revision before, the store has gone back, and the writes from before are the lost ones.
+            let is_unseen = !values.contains(value)
+                && spans.iter().any(|span| span.contains(revision))
+                && first_delivered
+                    .get(revision)
+                    .is_none_or(|at| *at > operation.invoked);
             is_unseen || later.lowest_after(operation.completed) < *revision
         }
         _ => false,
@@ -108,6 +113,19 @@ pub(super) fn count(history: &History) -> Losses {
         losses.lost_events += revisions.range(span).count() - due.len();
     }
     losses
+}
+
+/// When each revision first arrived at a watcher.
+fn first_deliveries(history: &History) -> BTreeMap<Revision, Duration> {
+    let mut first = BTreeMap::new();
+    for timed in history.watches.iter().flat_map(|watch| &watch.deliveries) {
+        let (at, _) = *timed;
+        for kv in puts(std::slice::from_ref(timed)) {
+            let earliest: &mut Duration = first.entry(kv.mod_revision).or_insert(at);
+            *earliest = at.min(*earliest);
+        }
+    }
+    first
 }
 
 /// For each time at which a request was sent, the lowest revision at which that or a later request

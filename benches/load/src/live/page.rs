@@ -65,7 +65,9 @@ impl Findings {
         let size = size.unwrap_or_default();
         Chart {
             title: "Verdict",
-            summary: format!("Each member got {rate} writes{size} and as many reads a second."),
+            summary: format!(
+                "Each member was to get {rate} writes{size} and as many reads a second."
+            ),
             verdict: self.conclusion(),
             has_passed: self.failures.is_empty(),
             lanes,

@@ -18,6 +18,7 @@ use crate::units;
 /// The range of three runs is only a 75 % interval. Without this factor, a tenth of the figures of
 /// an unchanged program would count as changed.
 const NOISE_FACTOR: f64 = 2.0;
+const FAR_FACTOR: f64 = 2.0;
 
 #[derive(Deserialize)]
 pub(super) struct Baseline {
@@ -217,7 +218,9 @@ fn verdict(before: &Figure, now: &Figure) -> Verdict {
     // A change from or to zero, such as the first error, counts even without a measured noise.
     let involves_zero = before.value == 0.0 || now.value == 0.0;
     match joint_noise(before, now) {
-        Some(noise) if difference <= NOISE_FACTOR * noise => return Verdict::TooNoisy,
+        Some(noise) if difference <= NOISE_FACTOR * noise && !are_far_apart(before, now) => {
+            return Verdict::TooNoisy;
+        }
         None if !involves_zero => return Verdict::NoiseUnknown,
         Some(_) | None => {}
     }
@@ -231,6 +234,16 @@ fn verdict(before: &Figure, now: &Figure) -> Verdict {
     } else {
         Verdict::Worse
     }
+}
+
+/// Whether each run of one figure is a multiple of each run of the other. A noisy rate could not
+/// get worse otherwise, because it cannot fall by more than its value.
+fn are_far_apart(one: &Figure, other: &Figure) -> bool {
+    let is_below = |low: &Figure, high: &Figure| {
+        let is_below_all = |value: &f64| high.values.iter().all(|it| FAR_FACTOR * value < *it);
+        low.noise().is_some() && high.noise().is_some() && low.values.iter().all(is_below_all)
+    };
+    is_below(one, other) || is_below(other, one)
 }
 
 /// Returns the sum of both figures' noise, in their unit. A figure that was measured once is taken
@@ -290,5 +303,20 @@ mod tests {
             let error = Baseline::parse(text, "store").err().unwrap().to_string();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn a_noisy_rate_that_falls_to_a_fifth_is_worse() {
+        let rate = |values: &[f64]| {
+            let measure = crate::report::figures::Measure::gain("rate", "/s");
+            crate::report::figures::example("put:1", measure, values)
+        };
+        let before = rate(&[15.0, 29.0, 40.0]);
+
+        assert_eq!(verdict(&before, &rate(&[5.0, 6.0, 7.0])), Verdict::Worse);
+        assert_eq!(
+            verdict(&before, &rate(&[5.0, 6.0, 12.0])),
+            Verdict::TooNoisy
+        );
     }
 }

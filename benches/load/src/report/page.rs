@@ -16,7 +16,7 @@ dl{display:grid;grid-template-columns:max-content 1fr;gap:.1rem 1.2rem}dt{color:
 table{border-collapse:collapse;margin:.5rem 0}td,th{padding:.15rem .7rem;text-align:right;white-space:nowrap}
 td{vertical-align:top}td small{display:block;line-height:1}
 th{color:#555;font-weight:600}td:first-child,th:first-child,td.words{text-align:left}
-.better{color:#17713a}.worse{color:#b3261e}.warning{color:#8a5300}.not-shown,.note{color:#666}
+.better{color:#17713a}.failed pre.better{color:inherit}.worse{color:#b3261e}.warning{color:#8a5300}.not-shown,.note{color:#666}
 svg{max-width:100%;height:auto}svg text{font-size:11px;fill:#555}.grid{stroke:#e5e5e5}
 ";
 
@@ -44,10 +44,12 @@ pub(super) fn html(summary: &Summary, sections: &str) -> String {
         "store" => "kontiki bench".to_owned(),
         subcommand => format!("kontiki bench {subcommand}"),
     };
+    // A section that has passed is not green if another section, or a threshold, has failed the run.
+    let outcome = if summary.passed { "passed" } else { "failed" };
     let mut page = format!(
         "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width\"><title>{title}</title>\
-         <style>{STYLE}</style></head><body><h1>{title}</h1>\n"
+         <style>{STYLE}</style></head><body class=\"{outcome}\"><h1>{title}</h1>\n"
     );
 
     if !summary.origin.optimised {

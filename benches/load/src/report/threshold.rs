@@ -150,7 +150,11 @@ impl Threshold {
         let checks: Vec<Check> = matching.map(judge).collect();
         if checks.is_empty() {
             let names = figures.iter().map(|figure| figure.name.as_str());
-            return vec![check(false, no_such_figure(names))];
+            let mut finding = no_such_figure(names);
+            if self.pattern.ends_with("/p99") {
+                finding += "; a p99 is left out if it has too few samples";
+            }
+            return vec![check(false, finding)];
         }
         checks
     }

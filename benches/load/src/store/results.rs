@@ -174,6 +174,10 @@ impl Results {
             ));
         }
 
+        if let Some(troubled @ 1..) = self.sweep.as_ref().map(Sweep::steps_with_errors) {
+            failures.push(format!("the sweep had errors at {troubled} of its rates"));
+        }
+
         let is_lossy =
             |trial: &&Trial| trial.lost_writes + trial.lost_events + trial.doubled_events > 0;
         let lossy = self.failovers.iter().filter(is_lossy).count();

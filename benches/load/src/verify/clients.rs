@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_history::{Client, History, Mix, Operation, Outcome, Request, Response, Workload};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -133,10 +133,13 @@ impl Clients {
         })
     }
 
-    /// Ends the requests, reads every member, and requires that the watchers catch up.
+    /// Ends the requests, writes once more, reads every member, and requires that the watchers catch up.
     pub(super) async fn settle(&mut self) -> Result<()> {
         self.stop_sending().await;
         let deadline = self.now() + SERVE_TIMEOUT;
+        let written = self.own.write(0, deadline).await;
+        written.context("the store takes no write after the faults")?;
+
         let mut newest = 0;
         for member in 0..self.shared.members() {
             loop {
@@ -148,7 +151,8 @@ impl Clients {
                 }
                 ensure!(
                     self.now() < deadline,
-                    "member {member} does not serve after the faults"
+                    "member {member} at {} does not serve after the faults",
+                    self.shared.settings.endpoints[member]
                 );
             }
         }
@@ -184,19 +188,10 @@ impl Traffic for Clients {
     async fn probe(&mut self, cut_off: usize) -> Result<()> {
         let deadline = self.now() + SERVE_TIMEOUT;
         let other = (cut_off + 1) % self.shared.members();
-        loop {
-            let request = self.own.workload.next_request();
-            if matches!(
-                self.own.send(other, request).await,
-                Some(Response::Written { .. })
-            ) {
-                break;
-            }
-            ensure!(
-                self.now() < deadline,
-                "the majority does not write while member {cut_off} is cut off"
-            );
-        }
+        let written = self.own.write(other, deadline).await;
+        written.with_context(|| {
+            format!("the majority does not write while member {cut_off} is cut off")
+        })?;
 
         // Only a serializable read can be expected to get a response.
         while self.own.send(cut_off, Request::List).await.is_none()
@@ -276,6 +271,35 @@ impl Sender {
             };
             self.send(member, request).await;
             sleep(think_time).await;
+        }
+    }
+
+    /// Puts until one put succeeds, or fails with the last outcome at `deadline`.
+    async fn write(&mut self, member: usize, deadline: Duration) -> Result<()> {
+        loop {
+            let mut requests = std::iter::repeat_with(|| self.workload.next_request());
+            let is_plain = |it: &Request| {
+                matches!(
+                    it,
+                    Request::Put { lease: None, .. } | Request::PutPair { .. }
+                )
+            };
+            let put = requests.find(is_plain).expect("every mix has puts");
+            if self.send(member, put).await.is_some() {
+                return Ok(());
+            }
+
+            if self.shared.now() > deadline {
+                let history = self.shared.history.lock();
+                match history
+                    .operations
+                    .iter()
+                    .rfind(|it| it.client == self.client)
+                {
+                    Some(last) => bail!("{}", last.outcome),
+                    None => bail!("member {member} takes no connection"),
+                }
+            }
         }
     }
 

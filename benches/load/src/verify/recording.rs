@@ -149,6 +149,10 @@ fn no_verdict(why: impl Display) -> Vec<Finding> {
 }
 
 fn api_findings(history: &kubernetes::History) -> Vec<Finding> {
+    if let Some(refusal) = forbidden_changes(history) {
+        return no_verdict(format_args!("no update or patch is allowed\n  {refusal}"));
+    }
+
     let violations = match kubernetes::check(history) {
         Ok(violations) => violations,
         Err(gap) => {
@@ -171,4 +175,22 @@ fn api_findings(history: &kubernetes::History) -> Vec<Finding> {
     };
     let explained = api_load::explain(history, &violations);
     explained.into_iter().map(finding).collect()
+}
+
+/// An example, if a policy has refused changes and let none through.
+fn forbidden_changes(history: &kubernetes::History) -> Option<&kubernetes::Operation> {
+    use kubernetes::Request::{Append, SetCount, Update};
+
+    let operations = history.operations.iter();
+    let mut changes = operations
+        .filter(|it| matches!(it.request, Update { .. } | SetCount { .. } | Append { .. }));
+    if changes.clone().any(|it| it.outcome.version().is_some()) {
+        return None;
+    }
+
+    // Webhooks and admission policies refuse with any of these.
+    let is_refusal = |code| matches!(code, 400 | 403 | 422);
+    changes.find(
+        |it| matches!(&it.outcome, kubernetes::Outcome::Failed(status) if is_refusal(status.code)),
+    )
 }

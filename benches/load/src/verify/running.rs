@@ -58,8 +58,11 @@ pub(super) struct Flags {
 
 /// What the clients of a round talk to.
 enum Target {
-    Store(Store),
-    Api { api: Api, store: Option<Store> },
+    Store(Box<Store>),
+    Api {
+        api: Box<Api>,
+        store: Option<Box<Store>>,
+    },
 }
 
 impl Flags {
@@ -156,12 +159,12 @@ impl Target {
         );
 
         let store = match &flags.endpoints {
-            Some(urls) => Some(Store::connect(urls, &flags.access).await?),
+            Some(urls) => Some(Box::new(Store::connect(urls, &flags.access).await?)),
             None => None,
         };
         match &flags.kubeconfig {
             Some(path) => Ok(Self::Api {
-                api: Api::connect(path, &flags.servers).await?,
+                api: Box::new(Api::connect(path, &flags.servers).await?),
                 store,
             }),
             None => Ok(Self::Store(store.expect("a flag has chosen the cluster"))),
@@ -178,7 +181,7 @@ impl Target {
         match self {
             Self::Store(store) => store.round(arguments, seed, scope, commands).await,
             Self::Api { api, store } => {
-                api.round(arguments, seed, scope, commands, store.as_ref())
+                api.round(arguments, seed, scope, commands, store.as_deref())
                     .await
             }
         }

@@ -56,12 +56,12 @@ pub(super) enum Verdict {
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Limit {
     pub server: String,
-    /// The highest rate that was kept.
+    /// The highest rate that was kept before the first miss.
     pub highest_rate: Option<u32>,
     /// The step above that rate. Without one, the sweep has not found the server's limit.
     pub next: Option<Attempt>,
-    /// A lower rate that the server has missed, which puts the highest one in doubt.
-    pub missed_below: Option<u32>,
+    /// A rate that the server has kept after its first miss, which may have been a hiccup.
+    pub kept_above: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -112,6 +112,12 @@ impl Sweep {
         let is_miss = |step: &&Step| step.verdict != Verdict::Kept;
         let last = latest.next().filter(is_miss);
         last.is_some_and(|last| !last.has_kept_rate() || latest.next().filter(is_miss).is_some())
+    }
+
+    /// The number of rates at which requests have failed.
+    pub(in crate::store) fn steps_with_errors(&self) -> usize {
+        let has_errors = |step: &&Step| step.samples().any(|sample| sample.errors > 0);
+        self.steps.iter().filter(has_errors).count()
     }
 
     pub(in crate::store) fn add_figures(&self, figures: &mut Figures) {
@@ -205,17 +211,17 @@ impl Step {
 impl Limit {
     /// The attempts are in the order of their rates.
     fn of(server: &str, attempts: &[Attempt]) -> Self {
-        let highest = attempts.iter().rposition(|it| it.verdict == Verdict::Kept);
+        let is_kept = |it: &Attempt| it.verdict == Verdict::Kept;
+        let first_miss = attempts.iter().position(|it| it.verdict == Verdict::Missed);
+        let before_miss = &attempts[..first_miss.unwrap_or(attempts.len())];
+        let highest = before_miss.iter().rposition(is_kept);
         let (up_to_highest, above) = attempts.split_at(highest.map_or(0, |place| place + 1));
-        let missed = up_to_highest
-            .iter()
-            .find(|it| it.verdict == Verdict::Missed);
 
         Self {
             server: server.to_owned(),
             highest_rate: up_to_highest.last().map(|it| it.rate),
             next: above.first().copied(),
-            missed_below: missed.map(|it| it.rate),
+            kept_above: above.iter().rfind(|it| is_kept(it)).map(|it| it.rate),
         }
     }
 }
@@ -243,8 +249,8 @@ mod tests {
                 "unknown; at 1/s, the benchmark itself was too slow.",
             ),
             (
-                &[Missed, Kept, Missed],
-                "2/s; it misses 3/s. It also missed 1/s, so this is too noisy to rely on.",
+                &[Kept, Missed, Kept],
+                "1/s; it misses 2/s. It keeps 3/s again, so this is too noisy to rely on.",
             ),
         ] {
             let attempts = (1..)

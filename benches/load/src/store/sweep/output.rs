@@ -178,10 +178,10 @@ impl Limit {
             (None, None) => unreachable!("a limit comes from at least one step"),
         };
 
-        if let Some(rate) = self.missed_below.map(per_second) {
+        if let Some(rate) = self.kept_above.map(per_second) {
             let _ = write!(
                 text,
-                " It also missed {rate}, so this is too noisy to rely on."
+                " It keeps {rate} again, so this is too noisy to rely on."
             );
         }
         text

@@ -21,6 +21,16 @@ use crate::verify::recording::Recording;
 use crate::verify::round::{Cluster, Round};
 
 const NAMESPACES: &str = "/api/v1/namespaces";
+const ACCESS_REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+const RIGHTS: [(&str, &[&str]); 2] = [
+    ("namespaces", &["create", "get", "delete"]),
+    (
+        "configmaps",
+        &[
+            "create", "get", "list", "watch", "update", "patch", "delete",
+        ],
+    ),
+];
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -62,6 +72,8 @@ impl Api {
         for server in &servers {
             version = send(server, Method::GET, "/version", None).await?;
         }
+        ensure_permitted(&servers[0]).await?;
+
         let version = version["gitVersion"].as_str().unwrap_or("unknown");
         let description = Description {
             name: "cluster".to_owned(),
@@ -146,6 +158,31 @@ impl Api {
         };
         retry(REMOVAL_TIMEOUT, delete).await?
     }
+}
+
+/// Without a right, part of the check would be missing, and the rest would pass.
+async fn ensure_permitted(server: &kube::Config) -> Result<()> {
+    let mut missing = Vec::new();
+    for (resource, verbs) in RIGHTS {
+        for verb in verbs {
+            let review = json!({
+                "apiVersion": "authorization.k8s.io/v1",
+                "kind": "SelfSubjectAccessReview",
+                "spec": {"resourceAttributes": {"resource": resource, "verb": verb}},
+            });
+            let answer = send(server, Method::POST, ACCESS_REVIEWS, Some(review)).await?;
+            if answer["status"]["allowed"] != true {
+                missing.push(format!("{verb} {resource}"));
+            }
+        }
+    }
+
+    ensure!(
+        missing.is_empty(),
+        "the kubeconfig's user may not {} in a new namespace",
+        missing.join(", ")
+    );
+    Ok(())
 }
 
 async fn send(

@@ -26,6 +26,8 @@ use crate::verify::store::Workload;
 use crate::{clean_up, connection};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// What a round of the default clients adds to a store, with a margin.
+const ROUND_BYTES_MAX: f64 = 10e6;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// All but the one that is made of compactions.
 const WORKLOADS: [Workload; 3] = [Workload::General, Workload::Writes, Workload::Transactions];
@@ -120,8 +122,8 @@ impl Store {
 
             let quota_bytes = quota::bytes(&status, endpoint, &self.access).await;
             ensure!(
-                (status.db_size as f64) < quota_bytes as f64 * QUOTA_SHARE_MAX,
-                "the store has used {:.0} % of its quota: compact and defragment it first",
+                status.db_size as f64 + ROUND_BYTES_MAX < quota_bytes as f64 * QUOTA_SHARE_MAX,
+                "a round could take the store beyond {:.0} % of its quota: compact and defragment it first",
                 QUOTA_SHARE_MAX * 100.0
             );
         }
