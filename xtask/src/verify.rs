@@ -1,5 +1,5 @@
-//! `cargo xtask verify` runs `kontiki bench verify` for an hour on the store, and for an hour on the
-//! Kubernetes API. [`calibration`] shows that this checker finds real bugs.
+//! `cargo xtask verify` runs `kontiki bench verify` for an hour on the store, and for an hour on
+//! the Kubernetes API. [`calibration`] shows that this checker finds real bugs.
 
 pub mod calibration;
 

@@ -77,7 +77,8 @@ fn decode(event: &[u8]) -> Result<mvccpb::KeyValue, Status> {
         .unwrap_or_default())
 }
 
-/// Encodes the time at which a put was due as the start of its value: microseconds since the run began.
+/// Encodes the time at which a put was due as the start of its value: microseconds since the run
+/// began.
 pub(crate) fn stamp(window: &Window, at: Instant) -> u64 {
     at.duration_since(window.begin).as_micros() as u64
 }
@@ -168,7 +169,8 @@ pub(crate) async fn watch_latency(
     Ok(all)
 }
 
-/// Measures the time from each stamped put to its event, until one is stamped with the window's end.
+/// Measures the time from each stamped put to its event, until one is stamped with the window's
+/// end.
 pub(crate) async fn time_events(stream: WatchStream, window: Window) -> Tally {
     note_events(stream, window, Arc::default()).await
 }

@@ -85,7 +85,8 @@ pub(super) fn count(history: &History) -> Losses {
     let is_lost = |operation: &&Operation| match (&operation.request, &operation.outcome) {
         (Request::Put { value, .. }, Outcome::Done(Response::Written { revision })) => {
             // Only a watch that has covered the revision can miss the write. If it was past that
-            // revision before, the store has gone back, and the writes from before are the lost ones.
+            // revision before, the store has gone back, and the writes from before are the lost
+            // ones.
             let is_unseen = !values.contains(value)
                 && spans.iter().any(|span| span.contains(revision))
                 && first_delivered

@@ -44,7 +44,8 @@ pub(super) fn html(summary: &Summary, sections: &str) -> String {
         "store" => "kontiki bench".to_owned(),
         subcommand => format!("kontiki bench {subcommand}"),
     };
-    // A section that has passed is not green if another section, or a threshold, has failed the run.
+    // A section that has passed is not green if another section, or a threshold, has failed the
+    // run.
     let outcome = if summary.passed { "passed" } else { "failed" };
     let mut page = format!(
         "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\">\

@@ -158,7 +158,8 @@ fn cores(metrics: &[Option<Metrics>], took: Duration) -> f64 {
 }
 
 /// Returns the round trip between members that a single client's write needs at least: from the
-/// leader to a quorum, or from a follower to the leader. That between two followers does not matter.
+/// leader to a quorum, or from a follower to the leader. That between two followers does not
+/// matter.
 async fn peer_round_trip_s(server: &Server, metrics: &[Option<Metrics>]) -> Option<f64> {
     let contact = server.first_contact().await;
     let (own, leader) = server.own_and_leader(contact).await.ok()?;

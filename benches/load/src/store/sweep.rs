@@ -1,4 +1,5 @@
-//! The load `sweep`: write and watch latency at rising rates, and the highest rate that keeps a p99.
+//! The load `sweep`: write and watch latency at rising rates, and the highest rate that keeps a
+//! p99.
 //!
 //! [`traffic`] runs one rate, [`findings`] judges the runs, and [`output`] shows them. Two servers
 //! take turns at each rate.

@@ -61,7 +61,8 @@ pub(super) async fn round(arguments: &Arguments, program: &Program, plan: &Plan)
         }
         clients.load.settle().await
     };
-    // The history is checked even if the cluster has failed. A crash explains more than its effects.
+    // The history is checked even if the cluster has failed. A crash explains more than its
+    // effects.
     let served = served.await;
     let error = servers.ensure_api_running().and(served).err();
 

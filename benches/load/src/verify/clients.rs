@@ -133,7 +133,8 @@ impl Clients {
         })
     }
 
-    /// Ends the requests, writes once more, reads every member, and requires that the watchers catch up.
+    /// Ends the requests, writes once more, reads every member, and requires that the watchers
+    /// catch up.
     pub(super) async fn settle(&mut self) -> Result<()> {
         self.stop_sending().await;
         let deadline = self.now() + SERVE_TIMEOUT;

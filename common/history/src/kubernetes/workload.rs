@@ -49,8 +49,9 @@ impl Workload {
         }
     }
 
-    /// Only increments an object that no other workload changes. That object keeps its state through
-    /// an outage, so a write that a server repeats afterwards meets the result of an equal one.
+    /// Only increments an object that no other workload changes. That object keeps its state
+    /// through an outage, so a write that a server repeats afterwards meets the result of an equal
+    /// one.
     pub fn private(client: usize, seed: u64) -> Self {
         Self {
             names: vec![Name::private(client)],

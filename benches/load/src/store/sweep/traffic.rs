@@ -1,4 +1,5 @@
-//! One run of a sweep: puts in an open loop, and one watcher of all their keys, as an API server is.
+//! One run of a sweep: puts in an open loop, and one watcher of all their keys, as an API server
+//! is.
 //!
 //! Each value begins with the time at which its put was due, so the watcher needs no other record.
 
