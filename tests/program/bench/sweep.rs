@@ -118,7 +118,7 @@ fn flags_that_do_not_fit_the_loads_are_refused() {
 async fn a_server_that_dies_fails_the_sweep() {
     let mut cluster = StoreCluster::start(1).await;
     let words = format!(
-        "sweep --rate=20 --duration=5s --warm-up=0s --endpoints={}",
+        "sweep --rate=20 --duration=5s --endpoints={}",
         cluster.endpoints()
     );
     let running = Running::start(&mut command(&words));
