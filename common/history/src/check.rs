@@ -38,7 +38,7 @@ use gaps::Gaps;
 use leases::Leases;
 use real_time::RealTime;
 
-/// Checks a history against every [`Guarantee`](crate::Guarantee). It must hold every request that
+/// Checks a history against every [`Guarantee`]. It must hold every request that
 /// was sent, in any order; one that is still in flight has an unknown outcome.
 ///
 /// # Errors

@@ -64,7 +64,7 @@ where
         self
     }
 
-    /// Makes watches ask for [`Delivery::Previous`].
+    /// Makes watches ask for [`Delivery::Previous`](crate::Delivery::Previous).
     #[must_use]
     pub fn previous_values(self, previous_values: bool) -> Self {
         Self {
