@@ -27,7 +27,10 @@ fn head(stream: impl std::io::Read) -> String {
 fn provider_behind_proxy(key: &EcdsaKeyPair) -> (String, String) {
     let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
     let private = made.signing_key.serialize_der().try_into().unwrap();
-    let tls = rustls::ServerConfig::builder().with_no_client_auth();
+    let tls = rustls::ServerConfig::builder_with_provider(kontiki_tls::provider())
+        .with_safe_default_protocol_versions()
+        .expect("the provider has these versions")
+        .with_no_client_auth();
     let tls = Arc::new(
         tls.with_single_cert(vec![made.cert.der().clone()], private)
             .unwrap(),

@@ -197,7 +197,9 @@ async fn a_serving_certificate_is_accepted_only_for_its_node() {
     let chain = vec![CertificateDer::from_pem_slice(cert_pem.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).unwrap();
     let signed = Server::start().with_tls(
-        rustls::ServerConfig::builder()
+        rustls::ServerConfig::builder_with_provider(kontiki_tls::provider())
+            .with_safe_default_protocol_versions()
+            .expect("the provider has these versions")
             .with_no_client_auth()
             .with_single_cert(chain, key)
             .unwrap(),

@@ -44,7 +44,9 @@ impl Server {
             vec![CertificateDer::from_pem_slice(certificate.as_bytes()).expect("a certificate")];
         let key = PrivateKeyDer::from_pem_slice(certified.signing_key.serialize_pem().as_bytes())
             .expect("a key");
-        let tls = rustls::ServerConfig::builder()
+        let tls = rustls::ServerConfig::builder_with_provider(kontiki_tls::provider())
+            .with_safe_default_protocol_versions()
+            .expect("the provider has these versions")
             .with_no_client_auth()
             .with_single_cert(chain, key);
         let listener = std::net::TcpListener::bind((address, 0)).expect("find a free port");
