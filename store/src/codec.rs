@@ -30,3 +30,14 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let (value, _) = bincode::serde::decode_from_slice(bytes, config)?;
     Ok(value)
 }
+
+/// Asserts that `value` and `bytes` stand for each other.
+///
+/// A failure means that stored data no longer opens, or that older members no longer understand
+/// this one: keep the bytes, and convert the new type to the old layout.
+#[cfg(test)]
+#[track_caller]
+pub(crate) fn pinned<T: Serialize + DeserializeOwned>(value: &T, bytes: &[u8]) {
+    assert_eq!(encode(value), bytes);
+    assert_eq!(encode(&decode::<T>(bytes).unwrap()), bytes);
+}

@@ -33,6 +33,8 @@ mod deadlines;
 mod defragment;
 mod election_timer;
 mod elections;
+#[cfg(test)]
+mod encoding_tests;
 mod failover;
 mod force_new_cluster;
 mod format;

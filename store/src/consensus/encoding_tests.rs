@@ -1,28 +1,31 @@
-//! Pins the bytes of the types that [`crate::codec`] encodes.
+//! Pins the bytes that Raft stores, and those of its messages in each variant.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use kontiki_api::etcdserverpb as pb;
 use openraft::raft::TransferLeaderError;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use crate::cluster::Address;
-use crate::cluster::join::{ListedMember, MemberList};
-use crate::codec::{decode, encode};
-use crate::consensus::types::{
-    LogId, Membership, SnapshotMeta, SnapshotResponse, StoredMembership, TransferLeaderRequest,
+use super::read_quorum::Testimony;
+use super::types::{
+    AppendEntriesRequest, AppendEntriesResponse, CommandBytes, Entry, LogId, Membership, Payload,
+    SnapshotMeta, SnapshotResponse, StoredMembership, TransferLeaderRequest,
     TransferLeaderResponse, Vote, VoteRequest, VoteResponse, log_id,
 };
+use super::wire;
+use crate::auth::AuthAnswer;
+use crate::cluster::Address;
+use crate::cluster::join::{ListedMember, MemberList};
+use crate::codec::{decode, pinned};
+use crate::command::Response;
+use crate::error::StoreError;
 use crate::ids::{ClusterId, MemberId};
 use crate::wal_format::EntryId;
 
-/// A failure means that stored data no longer opens, or that older members no longer understand
-/// this one: keep the bytes, and convert the new type to the old layout.
-#[track_caller]
-fn pinned<T: Serialize + DeserializeOwned>(value: &T, bytes: &[u8]) {
-    assert_eq!(encode(value), bytes);
-    assert_eq!(encode(&decode::<T>(bytes).unwrap()), bytes);
+fn vote() -> Vote {
+    Vote::new(7, MemberId(4))
 }
+const VOTE: &[u8] = &[7, 4, 0];
 
 fn last() -> Option<LogId> {
     Some(log_id(EntryId {
@@ -82,32 +85,167 @@ fn the_bytes_on_disk_never_change() {
 }
 
 #[test]
-fn the_bytes_between_members_never_change() {
-    let (vote, voted) = (Vote::new(7, MemberId(4)), &[7, 4, 0][..]);
-    pinned(
-        &VoteRequest::new(vote, last()),
-        &[voted, LAST, &[0]].concat(),
-    );
-    pinned(
-        &VoteResponse::new(vote, last(), true),
-        &[voted, &[1], LAST].concat(),
-    );
-    pinned(
-        &TransferLeaderRequest::new(vote, MemberId(5), last()),
-        &[voted, &[5], LAST].concat(),
-    );
+fn the_bytes_of_an_election_never_change() {
+    let request = |last_log_id, leadership_transfer| VoteRequest {
+        vote: vote(),
+        last_log_id,
+        leadership_transfer,
+    };
+    pinned(&request(last(), false), &[VOTE, LAST, &[0]].concat());
+    pinned(&request(last(), true), &[VOTE, LAST, &[1]].concat());
+    pinned(&request(None, true), &[VOTE, &[0, 1]].concat());
+
+    let granted = VoteResponse::new(vote(), last(), true);
+    pinned(&granted, &[VOTE, &[1], LAST].concat());
+    let refused = VoteResponse::new(vote(), None, false);
+    pinned(&refused, &[VOTE, &[0, 0]].concat());
+}
+
+#[test]
+fn the_bytes_of_a_leadership_transfer_never_change() {
+    let request = |last| TransferLeaderRequest::new(vote(), MemberId(5), last);
+    pinned(&request(last()), &[VOTE, &[5], LAST].concat());
+    pinned(&request(None), &[VOTE, &[5, 0]].concat());
+
     pinned::<TransferLeaderResponse>(&Ok(()), &[0]);
+    let changed = TransferLeaderError::VoteChanged {
+        expected: vote(),
+        actual: Vote::new_committed(8, MemberId(5)),
+    };
+    pinned::<TransferLeaderResponse>(&Err(changed), &[&[1, 0], VOTE, &[8, 5, 1]].concat());
     let behind = TransferLeaderError::LogNotFlushed {
         expected: last(),
         actual: None,
     };
     pinned::<TransferLeaderResponse>(&Err(behind), &[&[1, 1], LAST, &[0]].concat());
-    pinned(&SnapshotResponse::new(vote), voted);
+}
+
+#[test]
+fn the_bytes_of_a_snapshots_position_never_change() {
     let meta = SnapshotMeta {
         last_log_id: last(),
         last_membership: StoredMembership::new(None, membership()),
     };
     pinned(&meta, &[LAST, &[0], MEMBERSHIP, &[0]].concat());
+    pinned(&SnapshotResponse::new(vote()), VOTE);
+}
+
+#[test]
+fn the_bytes_of_a_request_for_a_read_index_never_change() {
+    let testimony = |commit_bound| {
+        Some(Testimony {
+            vote: vote(),
+            commit_bound,
+        })
+    };
+    pinned(&testimony(last()), &[&[1], VOTE, LAST].concat());
+    pinned(&testimony(None), &[&[1], VOTE, &[0]].concat());
+    pinned(&None::<Testimony>, &[0]);
+}
+
+/// The numbers as [`wire`] writes them.
+fn words(numbers: &[u64]) -> Vec<u8> {
+    numbers.iter().flat_map(|word| word.to_le_bytes()).collect()
+}
+
+fn id(index: u64) -> LogId {
+    log_id(EntryId {
+        term: 3,
+        leader: 4,
+        index,
+    })
+}
+
+#[test]
+fn the_bytes_of_an_append_never_change() {
+    let payloads = [
+        Payload::Blank,
+        Payload::Normal(CommandBytes(Bytes::from_static(b"put"))),
+        Payload::Membership(membership()),
+    ];
+    let entries = (9..).zip(payloads).map(|(index, payload)| Entry {
+        log_id: id(index),
+        payload,
+    });
+    let append = AppendEntriesRequest {
+        vote: Vote::new_committed(7, MemberId(4)),
+        prev_log_id: Some(id(8)),
+        entries: entries.collect(),
+        leader_commit: Some(id(6)),
+    };
+    let bytes = [
+        [&words(&[7, 4])[..], &[1]].concat(),
+        [&[1], &words(&[3, 4, 8])[..]].concat(),
+        [&[1], &words(&[3, 4, 6])[..]].concat(),
+        vec![3, 0, 0, 0],
+        [&words(&[3, 4, 9])[..], &[0, 0, 0, 0, 0]].concat(),
+        [&words(&[3, 4, 10])[..], &[1, 3, 0, 0, 0], b"put"].concat(),
+        [&words(&[3, 4, 11])[..], &[2, 19, 0, 0, 0], MEMBERSHIP].concat(),
+    ];
+    assert_eq!(wire::encode_append(append), bytes.concat());
+
+    let heartbeat = AppendEntriesRequest {
+        vote: vote(),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    let bytes = [&words(&[7, 4])[..], &[0, 0, 0], &[0, 0, 0, 0]].concat();
+    assert_eq!(wire::encode_append(heartbeat), bytes);
+
+    assert_eq!(wire::encode_log_id(&id(8)), words(&[3, 4, 8]));
+}
+
+#[test]
+fn the_bytes_of_the_response_to_an_append_or_a_heartbeat_never_change() {
+    let some_id = [&[1], &words(&[3, 4, 8])[..]].concat();
+    for (response, bytes) in [
+        (AppendEntriesResponse::Success, vec![0]),
+        (AppendEntriesResponse::PartialSuccess(None), vec![1, 0]),
+        (
+            AppendEntriesResponse::PartialSuccess(Some(id(8))),
+            [&[1], &some_id[..]].concat(),
+        ),
+        (AppendEntriesResponse::Conflict, vec![2]),
+        (
+            AppendEntriesResponse::HigherVote(vote()),
+            [&[3], &words(&[7, 4])[..], &[0]].concat(),
+        ),
+    ] {
+        assert_eq!(wire::encode_append_response(&response), bytes);
+
+        let unbounded = wire::encode_heartbeat_response(&response, None);
+        assert_eq!(unbounded, [&bytes[..], &[0]].concat());
+        let bounded = wire::encode_heartbeat_response(&response, Some(id(8)));
+        assert_eq!(bounded, [&bytes[..], &some_id].concat());
+    }
+}
+
+#[test]
+fn the_bytes_of_a_reply_never_change() {
+    let deleted = pb::DeleteRangeResponse {
+        deleted: 5,
+        ..Default::default()
+    };
+    let replies: [(_, &[u8]); 14] = [
+        (Err(StoreError::EmptyKey), &[0, 0]),
+        (Err(StoreError::NotSupportedForLearner), &[0, 33]),
+        (Ok(Response::Put(Default::default())), &[1]),
+        (Ok(Response::DeleteRange(deleted)), &[2, 16, 5]),
+        (Ok(Response::Txn(Default::default())), &[3]),
+        (Ok(Response::Compact(Default::default())), &[4]),
+        (Ok(Response::LeaseGrant(Default::default())), &[5]),
+        (Ok(Response::LeaseRevoke(Default::default())), &[6]),
+        (Ok(Response::PublishMember), &[7]),
+        (Ok(Response::Alarm(Default::default())), &[8]),
+        (Ok(Response::MemberChanged), &[9]),
+        (Ok(Response::Agreed), &[12]),
+        (Ok(Response::Auth(AuthAnswer::Done)), &[20]),
+        (Ok(Response::Auth(AuthAnswer::Token("t".into()))), b"\x15t"),
+    ];
+    for (reply, bytes) in replies {
+        assert_eq!(wire::encode_reply(&reply), bytes, "{reply:?}");
+    }
 }
 
 #[test]

@@ -192,3 +192,20 @@ pub async fn fetch(
         .await;
     Ok((dir, applied))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_an_offer_never_change() {
+        let offer = Offer {
+            applied: LogIndex(7),
+            parts: vec![Part {
+                path: "a".to_owned(),
+                size: 9,
+            }],
+        };
+        codec::pinned(&offer, &[7, 1, 1, b'a', 9]);
+    }
+}

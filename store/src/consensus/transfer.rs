@@ -5,6 +5,8 @@
 //! changes a table, so the next checkpoint mostly has the same ones, and a digest is sent in place
 //! of each chunk that is there already. Names and sizes are only hints.
 
+#[cfg(test)]
+mod encoding_tests;
 mod incoming;
 mod parts;
 mod receiver;

@@ -257,3 +257,17 @@ fn decode(mut body: Bytes) -> Option<HashPoint> {
         floor: body.get_i64_le(),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_a_request_for_a_hash_never_change() {
+        let bytes = encode(HashPoint {
+            revision: 7,
+            floor: 4,
+        });
+        assert_eq!(bytes, b"\x07\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0"[..]);
+    }
+}

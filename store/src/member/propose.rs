@@ -397,3 +397,21 @@ impl Proposer {
         self.requests.waiting()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_a_forwarded_proposal_never_change() {
+        let leader = LeaderId {
+            term: 7,
+            node_id: MemberId(4),
+        };
+        let command = CommandBytes(Bytes::from_static(b"put"));
+
+        let bytes = encode_forward(leader, &command);
+        assert_eq!(bytes, b"\x07\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0put"[..]);
+        assert_eq!([REJECTED, UNKNOWN], [[1], [2]]);
+    }
+}

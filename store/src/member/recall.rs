@@ -228,4 +228,9 @@ mod tests {
         drop(before);
         assert!(is_over());
     }
+
+    #[test]
+    fn the_bytes_of_a_recall_never_change() {
+        codec::pinned(&Recall { term: 7, newest: 9 }, &[7, 9]);
+    }
 }

@@ -138,6 +138,17 @@ pub(super) async fn write_frames<W: AsyncWrite + Unpin>(
 mod tests {
     use super::*;
 
+    #[test]
+    fn the_bytes_of_a_frame_never_change() {
+        let bytes = b"\x0c\0\0\0\x07\x09\0\0\0\0\0\0\0put";
+        let frame = Frame {
+            tag: 7,
+            number: 9,
+            body: Bytes::from_static(b"put"),
+        };
+        assert_eq!(take(&mut bytes[..].into()).unwrap(), Some(frame));
+    }
+
     #[tokio::test]
     async fn frames_of_all_sizes_round_trip_in_order() {
         let (near, far) = tokio::io::duplex(1000);

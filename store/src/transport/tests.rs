@@ -367,3 +367,19 @@ async fn a_starting_member_presents_its_key_and_admits_no_caller() {
         Err(PeerError::NotSent(Refusal::Starting.to_string()))
     );
 }
+
+#[test]
+fn the_numbers_of_the_kinds_never_change() {
+    let names: Vec<String> = (0..=u8::MAX)
+        .map_while(Kind::from_number)
+        .map(|kind| format!("{}:{kind:?}", kind.number()))
+        .collect();
+
+    assert_eq!(
+        names.join(" "),
+        "0:Append 1:Vote 2:PreVote 3:TransferLeader 4:SnapshotBegin 5:SnapshotChunk 6:SnapshotEnd \
+         7:Propose 8:ReadIndex 9:KeepAlive 10:TimeToLive 11:IsKnown 12:MemberList 13:MayChange \
+         14:FetchBegin 15:FetchPart 16:FetchEnd 17:HashKv 18:Version 19:Heartbeat 20:Moved \
+         21:Synced 22:SnapshotDigest 23:Renewals 24:Recall"
+    );
+}
