@@ -4,7 +4,7 @@
 //! `wal_format::frame` and `wire` encode them by hand, so that keys and values are slices of the
 //! received buffer, not copies.
 //!
-//! Most of these types are the Raft library's, whose alpha releases may change them.
+//! Votes, log ids and memberships are the Raft library's types, which a release of it may change.
 //! `consensus::encoding_tests` pins their bytes.
 
 use serde::Serialize;

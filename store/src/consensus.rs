@@ -2,8 +2,8 @@
 //!
 //! openraft implements it, and only this module uses openraft. `raft` is the handle for everything
 //! else, `types` binds openraft's type parameters, `log_store` keeps its log in our WAL,
-//! `state_machine` applies entries to our state, `network` sends its messages over `transport`, and
-//! `wire` encodes them. `transfer` and `fetch` copy the whole state to another member.
+//! `state_machine` applies entries to our state, `network` sends the `messages` over `transport`,
+//! and `wire` encodes them. `transfer` and `fetch` copy the whole state to another member.
 //! `follower_commit` and `read_quorum` save writes and reads a round trip.
 
 use std::io;
@@ -16,12 +16,14 @@ use crate::state::{self, Applied, Context, State};
 
 mod announcements;
 mod batch;
+mod changes;
 #[cfg(test)]
 mod encoding_tests;
 pub mod fetch;
 mod follower_commit;
 mod former_paths;
 pub mod log_store;
+mod messages;
 mod network;
 mod pipeline;
 pub mod raft;

@@ -23,6 +23,9 @@ const LIBRARIES: [&str; 4] = [
     "--message-format=json-render-diagnostics",
 ];
 
+/// Release 0.5.0 had a stand-in for this dependency of openraft. Its items are not Kontiki's.
+const FOREIGN_CRATE: &str = " base2histogram";
+
 pub fn check(arguments: &[String]) -> Result<(), Failure> {
     if !arguments.is_empty() {
         return Err(Failure::new("usage: cargo xtask public-items"));
@@ -35,7 +38,10 @@ pub fn check(arguments: &[String]) -> Result<(), Failure> {
         record(&list, &target)?;
     }
     let list = read(&list)?;
-    let items: Vec<&str> = list.lines().collect();
+    let items: Vec<&str> = list
+        .lines()
+        .filter(|item| !item.contains(FOREIGN_CRATE))
+        .collect();
 
     step("checking this tree's libraries");
     let messages = output(cargo("check").args(LIBRARIES))?;

@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
-use openraft::raft::TransferLeaderError;
 
 use super::read_quorum::Testimony;
 use super::types::{
     AppendEntriesRequest, AppendEntriesResponse, CommandBytes, Entry, LogId, Membership, Payload,
-    SnapshotMeta, SnapshotResponse, StoredMembership, TransferLeaderRequest,
+    SnapshotMeta, SnapshotResponse, StoredMembership, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, Vote, VoteRequest, VoteResponse, log_id,
 };
 use super::wire;

@@ -6,28 +6,26 @@
 use std::future::Future;
 use std::io;
 use std::marker::PhantomData;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::Either;
-use futures::{StreamExt, TryFutureExt, TryStreamExt};
+use futures::{Stream, StreamExt, TryFutureExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
 use openraft::network::RPCOption;
-use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
-use prometheus::IntCounter;
+use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2, raft};
 
-use super::pipeline::{AppendResult, pipeline};
+use super::pipeline::{Reported, Span, pipeline};
 use super::retention::Retention;
 use super::state_machine::{Copier, SnapshotData};
 use super::transfer::{SendError, send};
 use super::types::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, Types, Vote, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, Types, Vote, VoteRequest, VoteResponse,
 };
 use super::{Storage, wire};
 use crate::cluster::Address;
@@ -119,6 +117,44 @@ impl<S: Storage> Peer<S> {
         sent
     }
 
+    /// Sends one append or heartbeat. The timeout includes the time to connect.
+    async fn append(&self, request: AppendEntriesRequest, timeout: Duration) -> Reported {
+        let span = Span::of(&request);
+        let body = wire::encode_append(request);
+        let timeout = timeout.max(RAFT_CALL_TIMEOUT_MIN);
+
+        let answer = self.appends.call(self.kind, body, timeout).await;
+        let (result, _) = span.result(decode_response(answer)?);
+        Ok(result)
+    }
+
+    /// Raft sends a follower no further heartbeat until this one has ended.
+    async fn heartbeat(&self, request: AppendEntriesRequest, timeout: Duration) -> Reported {
+        let reported = self.append(request, timeout).await;
+        reported.inspect_err(|_| self.appends.traffic().heartbeat_failures.inc())
+    }
+
+    /// Connects, and then sends the appends in order without waiting for their responses.
+    async fn replicate<I: Stream<Item = AppendEntriesRequest>>(
+        &self,
+        requests: I,
+    ) -> Result<impl Stream<Item = Reported> + use<S, I>, RPCError<Types>> {
+        let connected = self.appends.ordered().await;
+        let connection = connected.map_err(|error| rpc_error(&error))?;
+
+        let send = move |request| {
+            // The request is sent here, to keep the order. The future only waits.
+            let call = connection.call(Kind::Append, wire::encode_append(request));
+            async move {
+                let call = call.map_err(|error| rpc_error(&error))?;
+                let answer = time::timeout(PEER_APPEND_TIMEOUT, call).await;
+                let timed_out = |_| Err(PeerError::Lost("an append timed out".to_owned()));
+                decode_response(answer.unwrap_or_else(timed_out))
+            }
+        };
+        Ok(pipeline(requests, send))
+    }
+
     /// Sends an election message and decodes the response.
     async fn call<Q: serde::Serialize, A: serde::de::DeserializeOwned>(
         &self,
@@ -162,6 +198,14 @@ fn rpc_error(error: &PeerError) -> RPCError<Types> {
     }
 }
 
+fn decode_response(
+    answer: Result<Bytes, PeerError>,
+) -> Result<AppendEntriesResponse, RPCError<Types>> {
+    let answer = answer.map_err(|error| rpc_error(&error))?;
+    wire::decode_append_response(answer)
+        .map_err(|error| RPCError::Network(NetworkError::new(&error)))
+}
+
 impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
     type SnapshotData = SnapshotData<S>;
 
@@ -169,79 +213,46 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
         &mut self,
         request: AppendEntriesRequest,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse, RPCError<Types>> {
-        let body = wire::encode_append(request);
-        let answer = self.appends.call(self.kind, body, option.soft_ttl()).await;
-        let answer = answer.map_err(|error| rpc_error(&error))?;
-        wire::decode_append_response(answer)
-            .map_err(|error| RPCError::Network(NetworkError::new(&error)))
+    ) -> Reported {
+        self.append(request, option.hard_ttl()).await
     }
 
     fn stream_append<'s, I>(
         &'s mut self,
         requests: I,
-        _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<Types>>>
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Reported>, RPCError<Types>>>
     where
-        I: futures::Stream<Item = AppendEntriesRequest> + OptionalSend + Unpin + 'static,
+        I: Stream<Item = AppendEntriesRequest> + OptionalSend + Unpin + 'static,
     {
-        let failures = (self.kind == Kind::Heartbeat)
-            .then(|| self.appends.traffic().heartbeat_failures.clone());
-        let count_failure = move |_: &RPCError<Types>| failures.iter().for_each(IntCounter::inc);
-
-        let connected = async move {
-            // Raft backs off before it yields a request. Failing to connect before that would make
-            // it retry in a busy loop.
-            let mut requests = requests.peekable();
-            if !planted!(RetryWithoutBackoff) {
-                Pin::new(&mut requests).peek().await;
-            }
-            let connection = self
-                .appends
-                .ordered()
-                .await
-                .map_err(|error| rpc_error(&error))?;
-
-            let kind = self.kind;
-            let send = move |request| {
-                // The request is sent here, to keep the order. The future only waits.
-                let call = connection.call(kind, wire::encode_append(request));
-                async move {
-                    let call = call.map_err(|error| rpc_error(&error))?;
-                    let answer = time::timeout(PEER_APPEND_TIMEOUT, call)
-                        .await
-                        .map_err(|_| {
-                            rpc_error(&PeerError::Lost("an append timed out".to_owned()))
-                        })?;
-                    wire::decode_append_response(answer.map_err(|error| rpc_error(&error))?)
-                        .map_err(|error| RPCError::Network(NetworkError::new(&error)))
-                }
-            };
-            Ok::<_, RPCError<Types>>(pipeline(requests, send))
+        let peer = &*self;
+        let timeout = option.hard_ttl();
+        let results: BoxStream<'s, Reported> = if peer.kind == Kind::Heartbeat {
+            Box::pin(requests.then(move |request| peer.heartbeat(request, timeout)))
+        } else {
+            Box::pin(peer.replicate(requests).try_flatten_stream())
         };
-
-        // Connecting is a part of the stream, because Raft can cancel only the stream.
-        let results: BoxStream<'s, AppendResult> =
-            Box::pin(connected.try_flatten_stream().inspect_err(count_failure));
         Box::pin(futures::future::ready(Ok(results)))
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest,
+        request: raft::VoteRequest<Types>,
         option: RPCOption,
-    ) -> Result<VoteResponse, RPCError<Types>> {
-        self.call((Kind::Vote, RPCTypes::Vote), &request, option.soft_ttl())
-            .await
+    ) -> Result<raft::VoteResponse<Types>, RPCError<Types>> {
+        let request = VoteRequest::from_core(request);
+        let call = self.call((Kind::Vote, RPCTypes::Vote), &request, option.soft_ttl());
+        call.await.map(VoteResponse::into_core)
     }
 
     async fn pre_vote(
         &mut self,
-        request: VoteRequest,
+        request: raft::VoteRequest<Types>,
         option: RPCOption,
-    ) -> Result<VoteResponse, RPCError<Types>> {
-        self.call((Kind::PreVote, RPCTypes::Vote), &request, option.soft_ttl())
-            .await
+    ) -> Result<raft::VoteResponse<Types>, RPCError<Types>> {
+        let request = VoteRequest::from_core(request);
+        let call = self.call((Kind::PreVote, RPCTypes::Vote), &request, option.soft_ttl());
+        call.await.map(VoteResponse::into_core)
     }
 
     async fn full_snapshot(
@@ -250,7 +261,7 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
         snapshot: openraft::alias::SnapshotOf<Types, SnapshotData<S>>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse, StreamingError<Types>> {
+    ) -> Result<raft::SnapshotResponse<Types>, StreamingError<Types>> {
         let SnapshotData::Live(storage) = snapshot.snapshot else {
             let error = io::Error::other("only the live state is sent");
             return Err(StreamingError::Network(NetworkError::new(&error)));
@@ -262,7 +273,7 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
             .map(|last| self.retention.retain_after(last.index));
         let transfer = std::pin::pin!(self.send_copy(vote, storage));
         match futures::future::select(transfer, std::pin::pin!(cancel)).await {
-            Either::Left((Ok(response), _)) => Ok(response),
+            Either::Left((Ok(response), _)) => Ok(raft::SnapshotResponse::new(response.vote)),
             Either::Left((Err(SendError::Peer(error)), _)) => Err(rpc_error(&error).into()),
             Either::Left((Err(error), _)) => {
                 Err(StreamingError::Network(NetworkError::new(&error)))
@@ -273,14 +284,14 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
 
     async fn transfer_leader(
         &mut self,
-        request: TransferLeaderRequest,
+        request: raft::TransferLeaderRequest<Types>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse, RPCError<Types>> {
-        self.call(
-            (Kind::TransferLeader, RPCTypes::TransferLeader),
-            &request,
-            option.soft_ttl(),
-        )
-        .await
+    ) -> Result<raft::TransferLeaderResponse<Types>, RPCError<Types>> {
+        let request = TransferLeaderRequest::from_core(&request);
+        let message = (Kind::TransferLeader, RPCTypes::TransferLeader);
+
+        let response: TransferLeaderResponse =
+            self.call(message, &request, option.soft_ttl()).await?;
+        Ok(response.map_err(TransferLeaderError::into_core))
     }
 }

@@ -10,19 +10,19 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _, TryFutureExt as _};
 use openraft::errors::RPCError;
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendError, AppendResult};
 use tokio::sync::Semaphore;
 
 use super::types::{AppendEntriesRequest, AppendEntriesResponse, LogId, Payload, Types};
 use crate::limits::{PEER_APPEND_BYTES_IN_FLIGHT, PEER_APPENDS_IN_FLIGHT};
 
-pub(super) type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
+pub(super) type Reported = Result<AppendResult<Types>, RPCError<Types>>;
 
 /// Ends after the first response that is not a full success.
 pub(super) fn pipeline<F>(
     requests: impl Stream<Item = AppendEntriesRequest>,
     mut send: impl FnMut(AppendEntriesRequest) -> F,
-) -> impl Stream<Item = AppendResult>
+) -> impl Stream<Item = Reported>
 where
     F: Future<Output = Result<AppendEntriesResponse, RPCError<Types>>>,
 {
@@ -60,13 +60,13 @@ fn command_bytes(request: &AppendEntriesRequest) -> usize {
 }
 
 /// The log ids around the entries of an append, which its response does not repeat.
-struct Span {
+pub(super) struct Span {
     previous: Option<LogId>,
     last: Option<LogId>,
 }
 
 impl Span {
-    fn of(request: &AppendEntriesRequest) -> Self {
+    pub(super) fn of(request: &AppendEntriesRequest) -> Self {
         let last = request
             .entries
             .last()
@@ -79,19 +79,17 @@ impl Span {
     }
 
     /// The result for openraft's stream, and whether the stream continues after it.
-    fn result(self, response: AppendEntriesResponse) -> (StreamAppendResult<Types>, bool) {
+    pub(super) fn result(self, response: AppendEntriesResponse) -> (AppendResult<Types>, bool) {
         let Self { previous, last } = self;
         match response {
             AppendEntriesResponse::Success => (Ok(last), true),
             AppendEntriesResponse::PartialSuccess(upto) => (Ok(upto), upto == last),
             AppendEntriesResponse::Conflict => match previous {
-                Some(previous) => (Err(StreamAppendError::Conflict(previous)), false),
+                Some(log_id) => (Err(AppendError::Conflict { log_id, hint: None }), false),
                 // Nothing precedes the first entry, so nothing can conflict.
                 None => (Ok(None), false),
             },
-            AppendEntriesResponse::HigherVote(vote) => {
-                (Err(StreamAppendError::HigherVote(vote)), false)
-            }
+            AppendEntriesResponse::HigherVote(vote) => (Err(AppendError::HigherVote(vote)), false),
         }
     }
 }
@@ -149,7 +147,7 @@ mod tests {
                 match results.next().now_or_never() {
                     Some(None) => "ended".to_owned(),
                     Some(Some(Ok(Ok(matching)))) => matching.unwrap().index.to_string(),
-                    Some(Some(Ok(Err(StreamAppendError::HigherVote(_))))) => "deposed".to_owned(),
+                    Some(Some(Ok(Err(AppendError::HigherVote(_))))) => "deposed".to_owned(),
                     other => format!("{other:?}"),
                 }
             };

@@ -1,7 +1,7 @@
 //! The running Raft core, reduced to the operations that a member needs.
 //!
-//! openraft is an alpha whose interface changes with every release. Nothing outside `consensus`
-//! names it, which `tests::only_this_module_names_openraft` checks.
+//! openraft's interface changes with every release. Nothing outside `consensus` names it,
+//! which `tests::only_this_module_names_openraft` checks.
 //!
 //! Its timing is fixed at its start, and ours follows the network. So its timer never runs, and its
 //! leader lease is longer than any of ours, and overridden: the member says when to campaign, and
@@ -15,13 +15,14 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError as CoreError};
-use openraft::metrics::RaftServerMetrics;
 use openraft::raft::{ClientWriteResult, Precondition};
 use openraft::storage::Snapshot;
-use openraft::{Instant, SnapshotPolicy, alias};
+use openraft::{Instant, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+pub use super::changes::ServerChanges;
+use super::changes::ServerMetrics;
 use super::follower_commit::FollowerCommit;
 use super::log_store::LogStore;
 use super::network::Network;
@@ -31,7 +32,7 @@ use super::retention::Retention;
 use super::state_machine::{Machine, SnapshotData};
 use super::types::{
     AppendEntriesRequest, AppendEntriesResponse, CommandBytes, LeaderId, LogId, MembershipChange,
-    SnapshotMeta, SnapshotResponse, StoredMembership, TransferLeaderRequest,
+    SnapshotMeta, SnapshotResponse, StoredMembership, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, Types, Vote, VoteRequest, VoteResponse,
 };
 use crate::cluster::Address;
@@ -50,7 +51,7 @@ use crate::{codec, limits};
 pub struct RaftError(String);
 
 impl RaftError {
-    fn new(error: impl Display) -> Self {
+    pub(super) fn new(error: impl Display) -> Self {
         Self(error.to_string())
     }
 }
@@ -119,26 +120,12 @@ pub struct LeaderState {
 }
 
 pub(super) type Core = openraft::Raft<Types, Machine<State>>;
-type ServerMetrics = alias::WatchReceiverOf<Types, RaftServerMetrics<Types>>;
-
-/// Notifies of changes to [`ServerState`].
-pub struct ServerChanges(ServerMetrics);
-
-impl ServerChanges {
-    /// # Errors
-    /// When Raft has stopped.
-    pub async fn changed(&mut self) -> Result<(), RaftError> {
-        self.0
-            .changed()
-            .await
-            .map_err(|_| RaftError::new("raft has stopped"))
-    }
-}
 
 /// A handle to the Raft core.
 pub struct Raft {
     core: Core,
     server: ServerMetrics,
+    changes: ServerChanges,
     clients: Arc<Clients>,
     log: WalReader,
     follower_commit: FollowerCommit,
@@ -174,6 +161,7 @@ impl Raft {
 
         Ok(Self {
             server: core.server_metrics(),
+            changes: ServerChanges::follow(core.server_metrics()),
             follower_commit: FollowerCommit::new(core.clone(), clients.clone()),
             core,
             clients,
@@ -202,7 +190,7 @@ impl Raft {
     /// # Errors
     /// When a task of Raft panicked.
     pub async fn shutdown(&self) -> Result<(), RaftError> {
-        self.core.shutdown().await.map_err(RaftError::new)
+        self.core.try_shutdown().await.map_err(RaftError::new)
     }
 
     pub fn vote(&self) -> Vote {
@@ -220,7 +208,7 @@ impl Raft {
     }
 
     pub fn changes(&self) -> ServerChanges {
-        ServerChanges(self.server.clone())
+        self.changes.subscribe()
     }
 
     /// The newest entry that this member knows to be committed.
@@ -514,14 +502,18 @@ impl Raft {
     /// # Errors
     /// When Raft has stopped.
     pub async fn handle_vote(&self, request: VoteRequest) -> Result<VoteResponse, RaftError> {
-        // Marked as a transfer, a request overrides openraft's leader lease.
-        self.core
-            .vote(VoteRequest {
-                leadership_transfer: true,
-                ..request
-            })
-            .await
-            .map_err(RaftError::new)
+        // Only a request that names this member's exact vote overrides openraft's leader lease. The
+        // metrics may lag, and then the refusal has the newer vote.
+        let mut current = self.vote();
+        loop {
+            let answered = self.core.vote(request.overriding_lease(current)).await;
+            let response = VoteResponse::from_core(answered.map_err(RaftError::new)?);
+
+            if response.vote_granted || response.vote == current {
+                return Ok(response);
+            }
+            current = response.vote;
+        }
     }
 
     /// What [`Raft::handle_vote`] would answer. It binds nobody, so it may rest on metrics, which
@@ -559,10 +551,9 @@ impl Raft {
             return Ok(Ok(()));
         }
 
-        self.core
-            .handle_transfer_leader(request)
-            .await
-            .map_err(RaftError::new)
+        let answered = self.core.handle_transfer_leader(request.into_core()).await;
+        let response = answered.map_err(RaftError::new)?;
+        Ok(response.map_err(TransferLeaderError::from_core))
     }
 
     /// # Errors
@@ -574,6 +565,7 @@ impl Raft {
         self.core
             .append_entries(request)
             .await
+            .map(AppendEntriesResponse::from_core)
             .map_err(RaftError::new)
     }
 
@@ -582,13 +574,8 @@ impl Raft {
         self.follower_commit.receive(entry);
     }
 
-    /// Answers a heartbeat without waiting for the disk.
-    ///
-    /// Raft answers an append once everything accepted before it is on disk. With that, a leader
-    /// would lose its followers when their disks are slow. But the answer to a heartbeat only says
-    /// that this member knows no later leader, which Raft can tell as soon as it has processed the
-    /// heartbeat. The vote need not be durable either: if it were lost, no other member could win
-    /// its term, whose leader is elected.
+    /// Answers a heartbeat. Unlike an append, it waits for no entry to reach the disk, so a leader
+    /// keeps its followers while their disks are slow.
     ///
     /// # Errors
     /// When Raft has stopped.
@@ -597,31 +584,12 @@ impl Raft {
         request: AppendEntriesRequest,
     ) -> Result<AppendEntriesResponse, RaftError> {
         let vote = request.vote;
-        // Polled first, so Raft processes the heartbeat before the request below.
-        let mut appended = std::pin::pin!(self.core.append_entries(request));
-        let (sender, follows) = oneshot::channel();
-        let is_followed = async {
-            let request = self.core.external_request(move |state| {
-                // The append may have been answered already.
-                let _ = sender.send(*state.vote_ref() == vote);
-            });
-            request.await.is_ok() && follows.await.unwrap_or(false)
-        };
+        let response = self.handle_append(request).await?;
 
-        let response = tokio::select! {
-            biased;
-            response = &mut appended => response,
-            is_followed = is_followed => if is_followed {
-                Ok(AppendEntriesResponse::Success)
-            } else {
-                appended.await
-            },
-        };
-
-        if matches!(response, Ok(AppendEntriesResponse::Success)) {
+        if response.is_success() {
             *self.followed.lock() = Some(vote);
         }
-        response.map_err(RaftError::new)
+        Ok(response)
     }
 
     /// # Errors
@@ -639,6 +607,7 @@ impl Raft {
         self.core
             .install_full_snapshot(vote, snapshot)
             .await
+            .map(|response| SnapshotResponse::new(response.vote))
             .map_err(RaftError::new)
     }
 }
@@ -665,7 +634,7 @@ fn config(options: &RaftOptions) -> openraft::Config {
         enable_tick: false,
         enable_heartbeat: false,
         quorum_loss_probe_interval: None,
-        backoff: "10ms 20ms 40ms 80ms 160ms 200ms".to_owned(),
+        backoff: Some("10ms 20ms 40ms 80ms 160ms 200ms".to_owned()),
         max_payload_entries: limits::APPEND_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

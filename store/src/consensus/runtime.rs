@@ -1,10 +1,5 @@
-//! The store's tasks, timers and random numbers for openraft, with two additions: messages get more
-//! time, and a panic ends the process.
-//!
-//! openraft discards the answer to a heartbeat after one heartbeat interval, and a vote after the
-//! shortest election timeout. With our short timers, a busy machine or a slow disk would never keep
-//! or elect a leader. A late answer is safe: openraft matches votes by term, and dates an
-//! acknowledgement to when its heartbeat was sent.
+//! The store's tasks, timers and random numbers for openraft, so that it runs in the simulator too.
+//! A panic in one of its tasks ends the process.
 
 use std::convert::Infallible;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -15,7 +10,6 @@ use openraft_rt_tokio::TokioRuntime;
 
 use crate::io::random::{Random, SystemRandom};
 use crate::io::{essential, task, time};
-use crate::limits::RAFT_CALL_TIMEOUT_MIN;
 
 /// openraft's [`AsyncRuntime`].
 #[derive(Debug)]
@@ -47,7 +41,7 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        time::timeout(duration.max(RAFT_CALL_TIMEOUT_MIN), future)
+        time::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
@@ -89,6 +83,14 @@ impl openraft::Instant for Instant {
     #[allow(clippy::disallowed_methods, reason = "Raft's clock")]
     fn now() -> Self {
         Self(time::Instant::now())
+    }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(duration).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration).map(Self)
     }
 }
 

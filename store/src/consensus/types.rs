@@ -8,6 +8,10 @@ use openraft::{OptionalSend, RaftTypeConfig, alias};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+pub use super::messages::{
+    AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
 use super::responder::Replier;
 use super::runtime::Runtime;
 use super::wire;
@@ -28,7 +32,9 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, MemberId>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<CommandBytes, MemberId, Address>;
+    type Membership = Membership;
+    type MembershipEdit = MembershipChange;
+    type Payload = openraft::EntryPayload<CommandBytes, Membership>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T: OptionalSend + 'static> = Replier<T>;
@@ -46,12 +52,6 @@ pub type MembershipChange = openraft::ChangeMembers<MemberId, Address>;
 pub type StoredMembership = alias::StoredMembershipOf<Types>;
 pub type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 pub type AppendEntriesRequest = openraft::raft::AppendEntriesRequest<Types>;
-pub type AppendEntriesResponse = openraft::raft::AppendEntriesResponse<Types>;
-pub type VoteRequest = openraft::raft::VoteRequest<Types>;
-pub type VoteResponse = openraft::raft::VoteResponse<Types>;
-pub type SnapshotResponse = openraft::raft::SnapshotResponse<Types>;
-pub type TransferLeaderRequest = openraft::raft::TransferLeaderRequest<Types>;
-pub type TransferLeaderResponse = openraft::raft::TransferLeaderResponse<Types>;
 
 /// An encoded command, opaque to the log.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,7 +20,6 @@ listed! {
         KeptChunkTrusted,
         WatermarkApart,
         LeaseKeysNotLoaded,
-        RetryWithoutBackoff,
         JoinerForgetsMembers,
         LostLogTrusted,
         RollbackTrusted,
