@@ -245,7 +245,7 @@ pub const SILENT_ELECTIONS: u32 = 2;
 /// Interval of heartbeats while nothing is written, unless the timing is configured. It is below
 /// the silence at which a follower that expects the usual interval widens its timeout.
 pub(crate) const IDLE_HEARTBEAT: Duration = Duration::from_millis(120);
-/// Least time for the answer to a heartbeat or a vote; a later one is discarded.
+/// Least timeout of a heartbeat or a vote. Shorter ones would cost a busy machine its leader.
 pub const RAFT_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// The Raft core's own leader lease, which is fixed at its start. It is longer than any that the
 /// member derives.
@@ -288,6 +288,8 @@ pub const LOST_CONNECTIONS_WAITING: usize = 64;
 pub const YIELD_DELAY: Duration = Duration::from_millis(500);
 /// Timeout of a leadership transfer.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Election timeouts after [`TRANSFER_TIMEOUT`] at which a leader without a successor steps down.
+pub(crate) const TRANSFER_ELECTIONS: u32 = 2;
 /// Time that a starting member waits for a leader to confirm the commit index; then it serves its
 /// local state.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -48,6 +48,7 @@ mod stories;
 pub(crate) mod task;
 pub(crate) mod time;
 mod timeline;
+mod transfer_tests;
 
 use self::cluster::Cluster;
 pub(crate) use self::executor::{

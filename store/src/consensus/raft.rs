@@ -428,6 +428,9 @@ impl Raft {
         let _ = self.core.trigger().heartbeat().await;
     }
 
+    /// Asks `to` to campaign. From now on this leader serves nothing and sends no heartbeats, until
+    /// its vote changes.
+    ///
     /// # Errors
     /// When Raft has stopped.
     pub async fn transfer_leader(&self, to: MemberId) -> Result<(), RaftError> {
@@ -436,6 +439,22 @@ impl Raft {
             .transfer_leader(to)
             .await
             .map_err(RaftError::new)
+    }
+
+    /// Ends the leadership that this member has won with `vote`. Returns whether it still had it.
+    ///
+    /// openraft lets no leader step down, so this one votes for nobody in the next term. Every real
+    /// candidate of that term still outranks such a vote.
+    pub(crate) async fn step_down(&self, vote: Vote) -> bool {
+        let own = self.refuse_vote();
+        if own.vote != vote {
+            return false;
+        }
+
+        let nobody = Vote::new(vote.leader_id.term + 1, ANY_MEMBER);
+        let request = VoteRequest::new(nobody, own.last_log_id).overriding_lease(vote);
+        let answered = self.core.vote(request).await;
+        answered.is_ok_and(|response| response.vote_granted)
     }
 
     /// Changes the configuration if its log id is still `unchanged_since`. Voters that are removed

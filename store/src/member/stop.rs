@@ -1,5 +1,6 @@
 //! Shutdown: transfers leadership, stops Raft and the background tasks, and flushes the state.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::replica::Replica;
@@ -8,7 +9,7 @@ use super::transfer::hand_over;
 use crate::consensus::Storage;
 use crate::io::offload::blocking;
 
-pub(super) async fn shutdown(replica: &Replica, serving: &Serving) {
+pub(super) async fn shutdown(replica: &Arc<Replica>, serving: &Serving) {
     // A second caller only waits for the first.
     if replica.stopping.swap(true, Ordering::SeqCst) {
         return replica.tasks.wait().await;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use super::leadership::Contact;
 use super::links::Reports;
 use super::replica::Replica;
+use super::transfer;
 use crate::codec;
 use crate::consensus::raft::LeaderState;
 use crate::consensus::types::TransferLeaderRequest;
@@ -177,7 +178,7 @@ impl<'a> Succession<'a> {
 async fn yield_to(replica: Arc<Replica>, successor: MemberId) {
     let vote = replica.raft.vote();
     // Fails only when Raft has stopped.
-    let _ = replica.raft.transfer_leader(successor).await;
+    let _ = transfer::begin(&replica, successor).await;
 
     // The successor campaigns once it has this member's last entries, which may never arrive. So
     // it is asked again, without them. It ignores that if the vote has changed.

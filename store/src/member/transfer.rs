@@ -1,14 +1,17 @@
 //! Leadership transfer, on request and before a shutdown.
 
+use std::sync::Arc;
+
 use super::replica::Replica;
-use crate::consensus::types::LeaderId;
+use crate::consensus::raft::RaftError;
+use crate::consensus::types::{LeaderId, Vote};
 use crate::error::StoreError;
 use crate::ids::MemberId;
 use crate::io::time::{Instant, timeout, timeout_at};
-use crate::limits::TRANSFER_TIMEOUT;
+use crate::limits::{TRANSFER_ELECTIONS, TRANSFER_TIMEOUT};
 
 pub(super) async fn transfer_leadership(
-    replica: &Replica,
+    replica: &Arc<Replica>,
     to: Option<MemberId>,
 ) -> Result<(), StoreError> {
     let leader = replica
@@ -33,11 +36,7 @@ pub(super) async fn transfer_leadership(
         return Err(StoreError::BadLeaderTransferee);
     }
 
-    replica
-        .raft
-        .transfer_leader(to)
-        .await
-        .map_err(|_| StoreError::Stopped)?;
+    begin(replica, to).await.map_err(|_| StoreError::Stopped)?;
 
     let mut leadership = replica.leadership.clone();
     // Another member than `to` may win the election, which also ends the wait.
@@ -54,8 +53,33 @@ pub(super) async fn transfer_leadership(
     }
 }
 
+/// Starts a transfer, which ends by itself if `to` does not take over.
+pub(super) async fn begin(replica: &Arc<Replica>, to: MemberId) -> Result<(), RaftError> {
+    let vote = replica.raft.vote();
+    if vote.committed && vote.leader_id.node_id == replica.config.id {
+        replica.tasks.spawn(expire(replica.clone(), vote, to));
+    }
+    replica.raft.transfer_leader(to).await
+}
+
+/// Steps down if nobody has succeeded the leader that `vote` has elected.
+///
+/// Its missing heartbeats usually cause an election before that. But the other voters may be unable
+/// to call it, and then only its own campaign can reach a quorum.
+async fn expire(replica: Arc<Replica>, vote: Vote, to: MemberId) {
+    let elections = TRANSFER_ELECTIONS * replica.config.timing.election_max;
+    let deadline = replica.links.stretch(TRANSFER_TIMEOUT + elections);
+
+    if replica.pause(deadline).await
+        && !planted!(TransferNeverExpires)
+        && replica.raft.step_down(vote).await
+    {
+        tracing::warn!(%to, "the transfer of leadership has failed; stepping down for an election");
+    }
+}
+
 /// Works like [`transfer_leadership`], but waits until the request's deadline.
-pub(super) async fn move_leader(replica: &Replica, to: MemberId) -> Result<(), StoreError> {
+pub(super) async fn move_leader(replica: &Arc<Replica>, to: MemberId) -> Result<(), StoreError> {
     let deadline = replica.deadline();
     // A slow transfer may still succeed.
     match transfer_leadership(replica, Some(to)).await {
@@ -86,7 +110,7 @@ fn most_recent_follower(replica: &Replica) -> Option<MemberId> {
 
 /// Transfers leadership before a shutdown and disables elections, so that this member does not
 /// take it back.
-pub(super) async fn hand_over(replica: &Replica) {
+pub(super) async fn hand_over(replica: &Arc<Replica>) {
     replica.raft.disable_elections();
     let Some(leader) = replica.leader().filter(|leader| leader.is_self) else {
         return;

@@ -58,6 +58,7 @@ listed! {
         RenewalsTakeTurns,
         WinnerWithoutKey,
         WithdrawalHitsLaterCall,
+        TransferNeverExpires,
     }
 }
 
