@@ -182,9 +182,13 @@ async fn yield_to(replica: Arc<Replica>, successor: MemberId) {
 
     // The successor campaigns once it has this member's last entries, which may never arrive. So
     // it is asked again, without them. It ignores that if the vote has changed.
-    let patience = replica
-        .links
-        .stretch(2 * replica.config.timing.election_min);
+    let patience = if replica.links.degraded().contains(&successor) {
+        // A path that has failed its test will not deliver them in time.
+        Duration::ZERO
+    } else {
+        let elections = 2 * replica.config.timing.election_min;
+        replica.links.stretch(elections)
+    };
     if replica.pause(patience).await
         && vote.leader_id.node_id == replica.config.id
         && let Some(client) = replica.client(successor, Lane::Control)
