@@ -159,7 +159,7 @@ fn secret_name(text: &str, own_namespace: &str) -> Parsed<String> {
 
 fn challenge(realm: &str) -> Parsed<HeaderValue> {
     let quoted = realm.replace('\\', r"\\").replace('"', "\\\"");
-    HeaderValue::try_from(format!("Basic realm=\"{quoted}\""))
+    HeaderValue::from_bytes(format!("Basic realm=\"{quoted}\"").as_bytes())
         .map_err(|_| "has a control character".to_owned())
 }
 

@@ -126,7 +126,7 @@ fn covers(pattern: &str, origin: &str) -> bool {
 /// Long lists are often written on several lines.
 fn header_value(text: &str) -> Parsed<HeaderValue> {
     let line = Vec::from_iter(text.split_whitespace()).join(" ");
-    HeaderValue::try_from(line).map_err(|_| "has a control character".to_owned())
+    HeaderValue::from_bytes(line.as_bytes()).map_err(|_| "has a control character".to_owned())
 }
 
 #[cfg(test)]

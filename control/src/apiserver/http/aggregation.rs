@@ -224,7 +224,7 @@ fn name_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiError> {
 
 /// `None` for a text such as `"system:masters "`, which would arrive as another.
 fn exact_header(text: &str) -> Option<HeaderValue> {
-    is_unambiguous(text).then(|| HeaderValue::from_str(text).ok())?
+    is_unambiguous(text).then(|| HeaderValue::from_bytes(text.as_bytes()).ok())?
 }
 
 #[cfg(test)]
@@ -270,6 +270,15 @@ mod tests {
                 &HeaderValue::from_static("dev")
             )
         );
+    }
+
+    #[test]
+    fn names_are_passed_on_in_utf8() {
+        let mut headers = HeaderMap::new();
+        name_user(&mut headers, &User::new("zoë", vec!["équipe".to_owned()])).unwrap();
+
+        assert_eq!(headers["x-remote-user"].as_bytes(), "zoë".as_bytes());
+        assert_eq!(headers["x-remote-group"].as_bytes(), "équipe".as_bytes());
     }
 
     #[test]

@@ -71,6 +71,7 @@ pub(crate) fn set_cookie(
         .flatten()
         .collect::<Vec<_>>()
         .join("; ")
+        .into_bytes()
         .try_into()
         .ok()
 }

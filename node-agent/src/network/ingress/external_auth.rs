@@ -68,7 +68,7 @@ pub(crate) fn describe(auth: &ExternalAuth, visit: &RoutedRequest, headers: &mut
     // The client's header is removed even if there is no value to replace it.
     for (name, value) in usual.chain(own) {
         remove_all_spellings(headers, &name);
-        if let Some(value) = HeaderValue::try_from(value)
+        if let Some(value) = HeaderValue::from_bytes(value.as_bytes())
             .ok()
             .filter(|value| !value.is_empty())
         {

@@ -104,7 +104,7 @@ pub(crate) fn prepare(
     headers.remove("proxy");
 
     let mut set = |name, value: &str| {
-        if let Ok(value) = HeaderValue::from_str(value) {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             headers.insert(HeaderName::from_static(name), value);
         }
     };

@@ -109,8 +109,8 @@ impl GatewayPort {
         {
             let location =
                 self.origin(redirect, &host) + &new_path(redirect, &rule.when.path, &request.uri);
-            let mut headers =
-                HeaderMap::from_iter([(LOCATION, location.parse().or(Err(INVALID_URL))?)]);
+            let location = HeaderValue::from_bytes(location.as_bytes()).or(Err(INVALID_URL))?;
+            let mut headers = HeaderMap::from_iter([(LOCATION, location)]);
             change_headers(
                 &mut headers,
                 filters
@@ -268,7 +268,12 @@ pub(crate) fn change_headers<'a>(
             .ok()
             .filter(|name| name != "content-length" && name != "transfer-encoding")
     };
-    let parse = |pair: &Pair| Some((name(&pair.name)?, HeaderValue::try_from(&pair.value).ok()?));
+    let parse = |pair: &Pair| {
+        Some((
+            name(&pair.name)?,
+            HeaderValue::from_bytes(pair.value.as_bytes()).ok()?,
+        ))
+    };
 
     for HeaderChanges { set, add, remove } in changes {
         for name in remove

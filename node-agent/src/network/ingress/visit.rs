@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use http::header::{CONTENT_LENGTH, HeaderMap, LOCATION, ORIGIN};
+use http::header::{CONTENT_LENGTH, HeaderMap, HeaderValue, LOCATION, ORIGIN};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{Method, StatusCode, Uri};
@@ -234,7 +234,7 @@ impl RoutedRequest {
 }
 
 pub(super) fn redirect(status: StatusCode, location: &str) -> Reply {
-    match location.parse() {
+    match HeaderValue::from_bytes(location.as_bytes()) {
         Ok(location) => Reply::Empty(
             status,
             Box::new(HeaderMap::from_iter([(LOCATION, location)])),

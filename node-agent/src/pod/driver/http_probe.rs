@@ -156,7 +156,7 @@ async fn follow(
         referer = if is_downgrade {
             None
         } else {
-            HeaderValue::try_from(url.to_string()).ok()
+            HeaderValue::from_bytes(url.to_string().as_bytes()).ok()
         };
         url = next;
     }
@@ -198,7 +198,7 @@ fn headers(action: &HTTPGetAction, purpose: &str) -> Result<HeaderMap, http::Err
     for header in action.http_headers.iter().flatten() {
         headers.append(
             HeaderName::from_bytes(header.name.as_bytes())?,
-            HeaderValue::from_str(&header.value)?,
+            HeaderValue::from_bytes(header.value.as_bytes())?,
         );
     }
 
@@ -408,7 +408,7 @@ mod tests {
             http_headers: Some(vec![
                 header("Host", "app.example"),
                 header("Accept", ""),
-                header("X-A", "b"),
+                header("X-A", "é"),
             ]),
             ..HTTPGetAction::default()
         };
@@ -419,7 +419,7 @@ mod tests {
             "GET /ready?full=1 HTTP/1.1",
             "Host: app.example",
             "User-Agent: kube-probe/kontiki",
-            "X-A: b",
+            "X-A: é",
         ];
 
         assert_eq!((result, lines.as_slice()), (Ok(None), expected.as_slice()));

@@ -225,7 +225,7 @@ fn redirect(prefix: &str, query: Option<&str>) -> HandlerResult {
     );
     let response = Response::builder()
         .status(StatusCode::MOVED_PERMANENTLY)
-        .header(LOCATION, to);
+        .header(LOCATION, to.as_bytes());
     response.body(Body::empty()).map_err(ApiError::internal)
 }
 
@@ -256,7 +256,7 @@ fn forwarded(headers: &HeaderMap, host: &str, uri: &str, is_upgrade: bool) -> He
         (HOST, host),
         (HeaderName::from_static("x-forwarded-uri"), uri),
     ] {
-        if let Ok(value) = HeaderValue::from_str(value) {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             headers.insert(name, value);
         }
     }
@@ -292,7 +292,7 @@ async fn respond(response: Response<Incoming>, links: &Links) -> HandlerResult {
         parts.headers.remove(name);
     }
     if let Some(to) = parts.headers.get(LOCATION).and_then(|to| to.to_str().ok())
-        && let Ok(to) = HeaderValue::from_str(&links.rewrite(to))
+        && let Ok(to) = HeaderValue::from_bytes(links.rewrite(to).as_bytes())
     {
         parts.headers.insert(LOCATION, to);
         return Ok(Response::from_parts(parts, Body::new(body)));

@@ -62,7 +62,7 @@ fn check(response: &str, status: u16, parts: &[&str]) {
 #[tokio::test]
 async fn no_spelling_of_a_path_gets_around_its_password() {
     let world = World::start(pod().await, &[1], None).await;
-    world.annotate(&[BASIC[0], BASIC[1], ("auth-realm", "The \"shop\"")]);
+    world.annotate(&[BASIC[0], BASIC[1], ("auth-realm", "The \"café\"")]);
     check(
         &world.get("/private", CORRECT).await,
         503,
@@ -80,7 +80,7 @@ async fn no_spelling_of_a_path_gets_around_its_password() {
         check(
             &world.get(path, "").await,
             401,
-            &[r#"Www-Authenticate: Basic realm="The \"shop\"""#],
+            &[r#"Www-Authenticate: Basic realm="The \"café\"""#],
         );
         check(
             &world.get(path, CORRECT).await,
