@@ -26,7 +26,7 @@ impl Environment {
         );
         self_signed(dir.path(), "apiserver");
 
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut admin = CertificateParams::default();
         admin
             .distinguished_name

@@ -54,7 +54,7 @@ impl Chain {
         }
         change(&mut params[place]);
 
-        let keys = [(); 3].map(|()| KeyPair::generate().unwrap());
+        let keys = [(); 3].map(|()| KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         let certificates = [LEAF, INTERMEDIATE, ROOT].map(|own| {
             let parent = ROOT.min(own + 1);
             let issuer = Issuer::from_params(&params[parent], &keys[parent]);

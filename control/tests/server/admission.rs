@@ -570,7 +570,7 @@ async fn a_trust_bundle_needs_the_right_to_attest_for_its_signer() {
     let mut parameters = rcgen::CertificateParams::default();
     parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let anchor = parameters
-        .self_signed(&rcgen::KeyPair::generate().unwrap())
+        .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
         .unwrap()
         .pem();
     let publish = async |domain: &str| {

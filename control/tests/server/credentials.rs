@@ -38,7 +38,7 @@ fn labelled_roles_extend_the_default_roles() {
 fn an_approved_request_gets_a_client_certificate() {
     let cluster = Cluster::start(true);
     let kubectl = cluster.kubectl();
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params
@@ -159,7 +159,7 @@ fn users_log_in_with_tokens_of_a_provider() {
             "claimMappings": {"username": {"claim": "sub", "prefix": "oidc:"}, "groups": {"claim": "groups", "prefix": ""}},
         }],
     });
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     // 0x04, followed by two 32-byte coordinates.
     let [x, y] =
         [1, 33].map(|start| URL_SAFE_NO_PAD.encode(&key.public_key_raw()[start..start + 32]));

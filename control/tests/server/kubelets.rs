@@ -73,7 +73,10 @@ impl Api {
     /// Asks for a certificate of this node. Only serving certificates get an administrator's
     /// approval.
     async fn request(&self, asker: &Client, node: &str, (signer, usage): (&str, &str)) -> Identity {
-        let (key, is_serving) = (KeyPair::generate().unwrap(), signer == SERVING.0);
+        let (key, is_serving) = (
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            signer == SERVING.0,
+        );
         let mut params =
             CertificateParams::new(Vec::from_iter(is_serving.then(|| "machine".to_owned())))
                 .unwrap();

@@ -61,7 +61,7 @@ fn make(cert: &Path, key: &Path, hosts: &[String], years: u64) -> Result<(), Tls
     let years = u32::try_from(years).unwrap_or(u32::MAX).min(100);
     params.not_after = (std::time::SystemTime::now() + YEAR * years).into();
 
-    let pair = KeyPair::generate().map_err(failed)?;
+    let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let certificate = params.self_signed(&pair).map_err(failed)?;
 
     let dir = cert

@@ -212,13 +212,13 @@ mod tests {
         };
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let ca = write("ca".to_owned(), params.self_signed(&key).unwrap().pem());
         let issuer = Issuer::new(params, key);
         let settings = |name: &&str| {
             let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
             params.distinguished_name.push(DnType::CommonName, *name);
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             let certificate = params.signed_by(&key, &issuer).unwrap();
             TlsSettings {
                 cert_file: Some(write(format!("{name}.crt"), certificate.pem())),

@@ -202,7 +202,9 @@ mod tests {
     use crate::authentication::user::MASTERS;
 
     fn authenticator() -> Authenticator {
-        let key = KeyPair::generate().unwrap().serialize_pem();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         Authenticator::new(Arc::new(SigningKey::from_pem(&key).unwrap()))
     }
 
@@ -214,7 +216,7 @@ mod tests {
             .distinguished_name
             .push(DnType::OrganizationName, group);
         params
-            .self_signed(&KeyPair::generate().unwrap())
+            .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
             .unwrap()
             .der()
             .clone()

@@ -157,8 +157,14 @@ mod tests {
 
     #[test]
     fn tokens_are_verified_by_the_key_that_signed_them() {
-        let key =
-            || SigningKey::from_pem(&rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+        let key = || {
+            SigningKey::from_pem(
+                &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                    .unwrap()
+                    .serialize_pem(),
+            )
+            .unwrap()
+        };
         let (ours, theirs) = (key(), key());
         let (token, _) = ours.mint(&TokenRequest::default(), 1_000, "id").unwrap();
         assert_eq!(claimed_issuer(&token).as_deref(), Some(ISSUER));

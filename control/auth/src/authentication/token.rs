@@ -384,7 +384,12 @@ mod tests {
     use super::*;
 
     fn key() -> SigningKey {
-        SigningKey::from_pem(&rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap()
+        SigningKey::from_pem(
+            &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .unwrap()
+                .serialize_pem(),
+        )
+        .unwrap()
     }
 
     fn request() -> TokenRequest {
@@ -437,7 +442,9 @@ mod tests {
 
     #[test]
     fn a_token_names_the_first_issuer_and_any_of_them_is_accepted() {
-        let pem = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         let with = |urls: &[&str]| {
             let key = SigningKey::from_pem(&pem).unwrap();
             let urls = urls.iter().map(|url| (*url).to_owned()).collect();

@@ -227,8 +227,12 @@ mod tests {
     };
 
     fn answer(spec: &Value, bound_uid: Option<&str>) -> Result<Value, ApiError> {
-        let key =
-            SigningKey::from_pem(&rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+        let key = SigningKey::from_pem(
+            &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .unwrap()
+                .serialize_pem(),
+        )
+        .unwrap();
         respond(
             &key,
             &json!({"spec": spec}),

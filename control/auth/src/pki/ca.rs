@@ -35,7 +35,7 @@ pub(super) struct CaKeyPair {
 
 impl CaKeyPair {
     pub(super) fn create(name: &str) -> Result<Self, PkiError> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         Ok(Self {
             cert: ca_params(name).self_signed(&key)?.pem(),
             key: key.serialize_pem(),
@@ -46,7 +46,7 @@ impl CaKeyPair {
     pub(super) fn succeed(name: &str, old: &Self) -> Result<(Self, String), PkiError> {
         // Verifiers look for an issuer by its name, so each CA has its own.
         let mut params = ca_params(&format!("{name}-{}", &pem::id(&old.cert)[..8]));
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let new = Self {
             cert: params.self_signed(&key)?.pem(),
             key: key.serialize_pem(),
@@ -139,7 +139,10 @@ impl CertificateAuthority {
 
     /// Generates a key and issues its certificate.
     pub(super) fn issue(&self, subject: &Subject<'_>) -> Result<Identity, PkiError> {
-        self.certify(subject, &KeyPair::generate()?)
+        self.certify(
+            subject,
+            &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        )
     }
 
     pub(super) fn certify(
@@ -225,7 +228,7 @@ pub fn check_authority(cert: &str, key: &str) -> Result<(), PkiError> {
 /// # Errors
 /// When key generation fails.
 pub fn request() -> Result<(String, String), PkiError> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     Ok((key.serialize_pem(), params.serialize_request(&key)?.pem()?))

@@ -102,7 +102,8 @@ impl ClusterKeys {
 
     pub(super) fn create() -> Result<Self, PkiError> {
         let CaKeyPair { cert, key } = CaKeyPair::create(CLUSTER_CA_NAME)?;
-        let service_account_key = KeyPair::generate()?.serialize_pem();
+        let service_account_key =
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem();
         Ok(Self {
             ca_cert: cert,
             ca_key: key,

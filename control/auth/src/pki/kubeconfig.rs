@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_users_key_is_in_sec1_and_names_its_curve() {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let identity = Identity {
             cert_pem: String::new(),
             key_pem: key.serialize_pem(),

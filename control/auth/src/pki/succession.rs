@@ -43,8 +43,8 @@ impl ClusterKeys {
 
     pub fn add_token_key(&mut self) -> Result<(), PkiError> {
         // Pods may still hold tokens from before the previous rotation.
-        self.service_account_key =
-            pem::blocks(&self.service_account_key).concat() + &KeyPair::generate()?.serialize_pem();
+        self.service_account_key = pem::blocks(&self.service_account_key).concat()
+            + &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem();
         Ok(())
     }
 

@@ -297,7 +297,7 @@ async fn a_certificate_that_hides_a_group_from_older_releases_logs_nobody_in() {
             .distinguished_name
             .push(CustomDnType(vec![2, 5, 4, 10]), hidden);
 
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let chain = [params.signed_by(&key, &issuer).unwrap().into()];
         let user = pki
             .authenticator()
@@ -449,7 +449,7 @@ fn server_keys_are_readable_by_their_owner_only() {
 async fn requested_certificates_keep_all_groups_of_the_subject() {
     let folder = tempfile::tempdir().unwrap();
     let pki = open(&Store::default(), folder.path()).await;
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params =
         rcgen::CertificateParams::new(["ann.example".to_owned(), "10.0.0.1".to_owned()]).unwrap();
     params.distinguished_name = rcgen::DistinguishedName::new();

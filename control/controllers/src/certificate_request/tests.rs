@@ -16,7 +16,7 @@ fn pem(common_name: &str, organization: &str) -> Value {
         .distinguished_name
         .push(DnType::CommonName, common_name);
     let request = params
-        .serialize_request(&KeyPair::generate().unwrap())
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
         .unwrap()
         .pem()
         .unwrap();

@@ -237,7 +237,9 @@ mod tests {
             .unwrap()
             .cert
             .pem();
-        let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         for (name, text) in [
             ("file.yaml", text),
             ("a.crt", &certificate),

@@ -105,7 +105,9 @@ mod tests {
             params.extended_key_usages = usages.to_vec();
             (params.not_before, params.not_after) =
                 (date_time_ymd(2000, 1, 1), date_time_ymd(2010, 1, 1));
-            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            let certificate = params
+                .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap();
             let now = UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 365 * 86_400));
             let trust = OwnOrSystem(Roots::new([certificate.der().clone()]).unwrap());
             trust

@@ -57,14 +57,14 @@ const TIMEOUTS: Timeouts = Timeouts {
 
 /// A certificate for hosts without one.
 pub(crate) fn fallback_certificate() -> io::Result<Arc<CertifiedKey>> {
-    let made = rcgen::generate_simple_self_signed(["ingress.kontiki.invalid".to_owned()])
+    let key =
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
+    let certificate = rcgen::CertificateParams::new(["ingress.kontiki.invalid".to_owned()])
+        .and_then(|params| params.self_signed(&key))
         .map_err(io::Error::other)?;
-    let key = made
-        .signing_key
-        .serialize_der()
-        .try_into()
-        .map_err(io::Error::other)?;
-    kontiki_tls::key_pair(vec![made.cert.into()], key).map_err(io::Error::other)
+
+    let key = key.serialize_der().try_into().map_err(io::Error::other)?;
+    kontiki_tls::key_pair(vec![certificate.into()], key).map_err(io::Error::other)
 }
 
 #[derive(Debug)]

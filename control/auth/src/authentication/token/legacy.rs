@@ -103,7 +103,9 @@ mod tests {
     }
 
     fn key() -> Arc<SigningKey> {
-        let pem = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         Arc::new(SigningKey::from_pem(&pem).unwrap())
     }
 

@@ -80,7 +80,7 @@ impl CertificateAuthority {
         mark: Option<Mark>,
         lifetime: Option<Duration>,
     ) -> Result<Identity, PkiError> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         Ok(Identity {
             cert_pem: self.sign_holder(subject, mark, lifetime, &key)?,
             key_pem: key.serialize_pem(),
