@@ -247,7 +247,7 @@ impl<'a> Writer<'a> {
     }
 
     async fn get(&self, object: &Object) -> anyhow::Result<Object> {
-        let request = requests(object).get(&encoded(object.name()), &GetParams::default())?;
+        let request = requests(object).get(object.name(), &GetParams::default())?;
         let answer = send(&self.client, request).await?;
         Ok(Object::parse(object.resource.clone(), answer)?)
     }
@@ -274,7 +274,7 @@ impl<'a> Writer<'a> {
             ..PatchParams::default()
         };
         let patch = Patch::Merge(json!({"metadata": metadata}));
-        let request = requests(object).patch(&encoded(object.name()), &parameters, &patch)?;
+        let request = requests(object).patch(object.name(), &parameters, &patch)?;
         send::<Value>(&self.client, request).await.map(drop)
     }
 }
