@@ -1,8 +1,13 @@
 //! JSON gateway, health and metrics over HTTP/1.1, on the same port as gRPC.
 
+pub(super) mod wire;
+
+use std::io::{Read, Write};
 use std::time::Duration;
 
 use crate::support::store::StoreCluster;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
@@ -12,6 +17,8 @@ use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use kontiki_api::etcdserverpb::watch_client::WatchClient;
 use tokio::net::TcpStream;
+
+use self::wire::{Request, Response};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -116,6 +123,64 @@ async fn every_member_serves_json_health_and_metrics() {
     }
     leadership(&urls).await;
     watches(&urls[1]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_streamed_response_is_one_chunk() {
+    let cluster = StoreCluster::start(1).await;
+    assert_one_chunk_per_response(|| wire::connect(&cluster.client_url(0)));
+}
+
+/// Streams responses of 200 kB from each route that can have them. etcd3gw parses each chunk by
+/// itself, and loses its watch if that fails.
+pub(super) fn assert_one_chunk_per_response<S: Read + Write>(connect: impl Fn() -> S) {
+    let post = |path: &str, body: &str| {
+        let response = Request::post(path, body).send(connect());
+        assert_eq!(response.status, 200, "{path}");
+        response
+    };
+    let parse = |chunk: Vec<u8>| {
+        assert_eq!(chunk.last(), Some(&b'\n'), "a response is a line");
+        let line: serde_json::Value = serde_json::from_slice(&chunk).unwrap();
+        line["result"].clone()
+    };
+    let next = |response: &mut Response<S>| parse(response.chunk().unwrap());
+    let large = BASE64_STANDARD.encode([7; 200_000]);
+
+    let mut watch = post("/v3/watch", r#"{"create_request":{"key":"aw=="}}"#);
+    assert_eq!(next(&mut watch)["created"], true);
+    for value in [&large, &large, "dg==", &large] {
+        post(
+            "/v3/kv/put",
+            &format!(r#"{{"key":"aw==","value":"{value}"}}"#),
+        );
+        assert!(next(&mut watch)["events"][0]["kv"]["value"] == value);
+    }
+
+    // Here, the first response is the large one.
+    post("/v3/lease/grant", r#"{"ID":7,"TTL":600}"#);
+    let campaign = format!(r#"{{"name":"ZQ==","lease":7,"value":"{large}"}}"#);
+    post("/v3/election/campaign", &campaign);
+    let mut observe = post("/v3/election/observe", r#"{"name":"ZQ=="}"#);
+    assert!(next(&mut observe)["kv"]["value"] == large);
+
+    let mut renewals = post("/v3/lease/keepalive", r#"{"ID":7}{"ID":8}"#);
+    assert_eq!(next(&mut renewals)["ID"], "7");
+    assert_eq!(next(&mut renewals)["ID"], "8");
+    assert_eq!(renewals.chunk(), None);
+
+    let mut snapshot = post("/v3/maintenance/snapshot", "");
+    let parts: Vec<_> = std::iter::from_fn(|| snapshot.chunk()).map(parse).collect();
+    assert!(parts.len() > 1 && parts.iter().all(|part| part["blob"].is_string()));
+
+    // Neither a response with a length nor one in HTTP/1.0 has chunks.
+    let range = post("/v3/kv/range", r#"{"key":"aw=="}"#).body();
+    let range: serde_json::Value = serde_json::from_slice(&range).unwrap();
+    assert!(range["kvs"][0]["value"] == large);
+
+    let mut old = Request::post("/v3/election/observe", r#"{"name":"ZQ=="}"#);
+    old.version = "HTTP/1.0";
+    assert!(parse(old.send(connect()).line())["kv"]["value"] == large);
 }
 
 async fn leadership(urls: &[String]) {

@@ -8,6 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::gateway::{assert_one_chunk_per_response, wire};
 use crate::support::pki::{Authority, Certificate, self_signed};
 use crate::support::store::{StoreCluster, kontiki_store};
 use crate::support::{Etcdctl, KONTIKI, refusal, succeed, text, wait_for};
@@ -174,6 +175,19 @@ fn one_port_serves_plaintext_and_tls() {
         over_tcp.starts_with("HTTP/1.1 200 OK\r\n") && over_tcp.contains(r#""count":"1""#),
         "{over_tcp}"
     );
+}
+
+#[test]
+fn each_streamed_response_of_the_gateway_is_one_chunk() {
+    let mut cluster = with_schemes(1, "https", "http");
+    let authority = Authority::new(cluster.path(), "ca");
+    let own = authority.issue("server", 1);
+    let mut flags = flag("cert-file", &own.cert);
+    flags.extend(flag("key-file", &own.key));
+    start(&mut cluster, &flags);
+
+    let url = cluster.client_url(0);
+    assert_one_chunk_per_response(|| secured(wire::connect(&url), &authority.ca, None));
 }
 
 #[test]

@@ -36,6 +36,7 @@ pub mod strangers;
 mod streams;
 pub mod table;
 mod time;
+mod whole_chunks;
 
 #[doc(hidden)]
 pub use kontiki_tls::{unverified as unverified_tls, verifier};
@@ -54,3 +55,4 @@ pub use self::request_body::RequestBody;
 pub use self::response_body::{Ending, ResponseBody};
 pub use self::shutdown::Shutdown;
 pub use self::streams::GuardedIo;
+pub use self::whole_chunks::WholeChunks;

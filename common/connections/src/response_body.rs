@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
+use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, HeaderValue};
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
@@ -17,6 +18,7 @@ use crate::gate::RequestGuard;
 use crate::gate::buffers::{Memory, NoMemory, Purpose, Reclaim, Remains};
 use crate::limits::{PIECE_SIZE, PROGRESS_SIZE};
 use crate::strangers::Charge;
+use crate::whole_chunks::WholeChunks;
 
 const GRPC_UNAVAILABLE: &str = "14";
 
@@ -46,6 +48,8 @@ pub struct ResponseBody<B: Body> {
     /// Only a body that is `Send` can be dropped by another task.
     reclaim: Option<MakeReclaim<B>>,
     pace: Pace,
+    /// Takes the pieces in place of hyper.
+    chunks: Option<WholeChunks>,
 }
 
 type FrameOf<B> = Result<Frame<Bytes>, <B as Body>::Error>;
@@ -60,9 +64,10 @@ enum State<B> {
 }
 
 struct LargeFrame<B> {
+    size: usize,
     /// `None` after an eviction.
     unsent: Mutex<Option<Unsent<B>>>,
-    /// Each piece that hyper holds has a clone.
+    /// Each piece that the connection holds has a clone.
     pieces: Arc<()>,
 }
 
@@ -127,6 +132,23 @@ impl<B: Body<Data = Bytes> + Unpin> ResponseBody<B> {
         Ok(answer)
     }
 
+    /// Sends each frame as one chunk, if the response with these `headers` is chunked. The request
+    /// must have come over HTTP/1.1, on the connection of `chunks`.
+    ///
+    /// # Panics
+    /// Unless the ending is [`Ending::Error`]. Any other would be written into an unfinished chunk.
+    #[must_use]
+    pub fn in_whole_chunks(mut self, chunks: WholeChunks, headers: &HeaderMap) -> Self {
+        assert!(
+            matches!(self.ending, Ending::Error(_)),
+            "only an error can end a response within a chunk"
+        );
+
+        let has_length = headers.contains_key(CONTENT_LENGTH) || self.size_hint().exact().is_some();
+        self.chunks = (!has_length).then_some(chunks);
+        self
+    }
+
     fn unpolled(body: B, request: RequestGuard, ending: Ending<B::Error>) -> Self {
         Self {
             first: None,
@@ -137,6 +159,7 @@ impl<B: Body<Data = Bytes> + Unpin> ResponseBody<B> {
             ending,
             reclaim: None,
             pace: Pace::Free,
+            chunks: None,
         }
     }
 
@@ -189,6 +212,7 @@ impl<B: Body<Data = Bytes> + Unpin> ResponseBody<B> {
 
         let size = rest.len();
         let frame = Arc::new(LargeFrame {
+            size,
             unsent: Mutex::new(Some(Unsent { rest, body })),
             pieces: Arc::default(),
         });
@@ -310,6 +334,10 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ResponseBody<B> {
         }
 
         loop {
+            if let Some(chunks) = &this.chunks {
+                ready!(chunks.poll_written(context));
+            }
+
             match &this.state {
                 State::Open(_) => {
                     ready!(this.poll_pace(context));
@@ -318,8 +346,13 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ResponseBody<B> {
                     }
                 }
                 State::Sending(frame) => {
-                    if let Some(piece) = this.next_piece(&frame.clone()) {
-                        return Poll::Ready(Some(Ok(Frame::data(piece))));
+                    let frame = frame.clone();
+                    let Some(piece) = this.next_piece(&frame) else {
+                        continue;
+                    };
+                    match &this.chunks {
+                        Some(chunks) => chunks.push(piece, frame.size, context),
+                        None => return Poll::Ready(Some(Ok(Frame::data(piece)))),
                     }
                 }
                 State::Cut => {

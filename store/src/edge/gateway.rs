@@ -68,6 +68,11 @@ pub(super) fn routes(grpc: Router, message_bytes_max: usize, streams_max: u32) -
     router.with_state(Arc::new(gateway))
 }
 
+/// Whether a path is below one of the gateway's prefixes.
+pub(super) fn has_path(path: &str) -> bool {
+    path.starts_with("/v3/") || path.starts_with("/v3beta/")
+}
+
 async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let path = request.uri().path();
     let old = path

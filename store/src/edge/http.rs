@@ -182,13 +182,11 @@ impl Edge {
     /// Whether this is a gateway request whose client certificate would be expected to identify the
     /// user, but does not.
     fn ignores_certificate_name(&self, request: &Request) -> bool {
-        let path = request.uri().path();
-        let is_for_gateway = path.starts_with("/v3/") || path.starts_with("/v3beta/");
         let name = request
             .extensions()
             .get::<OverTls>()
             .and_then(|tls| tls.common_name.as_deref());
-        is_for_gateway
+        gateway::has_path(request.uri().path())
             && name.is_some_and(|name| !name.is_empty())
             && self.config.http.enable_grpc_gateway
             && self.member.reader().auth_enabled()

@@ -19,7 +19,7 @@ use hyper_util::service::TowerToHyperService;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
 use kontiki_connections::{
-    BoxError, Connection, Gate, GuardedIo, Lingering, Place, Shutdown, Timeouts,
+    BoxError, Connection, Gate, GuardedIo, Lingering, Place, Shutdown, Timeouts, WholeChunks,
 };
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -377,7 +377,15 @@ where
 {
     let account = place.account().clone();
     let stream = account.below_http(super::authority::UrlAuthority::new(stream));
-    let service = account.above_http(TowerToHyperService::new(Accounted { service, place }));
+    let chunks = WholeChunks::default();
+    let stream = chunks.below_http(stream);
+
+    let service = Accounted {
+        service,
+        place,
+        chunks,
+    };
+    let service = account.above_http(TowerToHyperService::new(service));
     Connection::new(&builder(options), stream, service)
 }
 

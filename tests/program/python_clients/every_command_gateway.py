@@ -64,6 +64,10 @@ def watches(client):
     first, second = next(events), next(events)
     assert (first['kv']['key'], first['kv']['value']) == (b'w/1', b'a'), first
     assert second['type'] == 'DELETE', second
+    # The client parses each HTTP chunk by itself, and its watch ends silently if that fails.
+    for value in (b'x' * 200_000, b'small'):
+        client.put('w/large', value)
+        assert next(events)['kv']['value'] == value
     cancel()
     later = threading.Timer(0.2, lambda: client.put('w/2', 'b'))
     later.start()

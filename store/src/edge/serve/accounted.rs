@@ -11,15 +11,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::{Request, Response, StatusCode, header};
+use http::{Request, Response, StatusCode, Version, header};
 use http_body::Body;
 use http_body_util::combinators::MapErr;
 use http_body_util::{BodyExt as _, Either};
-use kontiki_connections::{BoxError, Ending, NoMemory, Place, RequestBody, ResponseBody};
+use kontiki_connections::{
+    BoxError, Ending, NoMemory, Place, RequestBody, ResponseBody, WholeChunks,
+};
 use pin_project_lite::pin_project;
 use tonic::Status;
 use tower::Service;
 
+use crate::edge::gateway;
 use crate::io::wakeups::Batched;
 
 /// Wraps the service of one connection.
@@ -27,6 +30,7 @@ use crate::io::wakeups::Batched;
 pub(super) struct Accounted<S> {
     pub(super) service: S,
     pub(super) place: Arc<Place>,
+    pub(super) chunks: WholeChunks,
 }
 
 const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
@@ -46,7 +50,8 @@ enum Protocol {
 impl Protocol {
     fn of<R>(request: &Request<R>) -> Self {
         let kind = request.headers().get(header::CONTENT_TYPE);
-        if !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+        let claims_grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        if !claims_grpc || gateway::has_path(request.uri().path()) {
             Self::Http
         } else if request.uri().path() == WATCH_PATH {
             Self::GrpcWatch
@@ -82,10 +87,13 @@ where
             return Answering {
                 call: None,
                 counted: None,
+                chunks: None,
                 protocol,
             };
         }
 
+        // Clients of the JSON gateway, such as etcd3gw, take each chunk for one response.
+        let chunks = (request.version() == Version::HTTP_11).then(|| self.chunks.clone());
         let request = request.map(|body| {
             RequestBody::new(body, &counted, protocol.is_grpc())
                 .failing_with(|error| no_memory(error).into())
@@ -93,6 +101,7 @@ where
         Answering {
             call: Some(Batched::new(self.service.call(request))),
             counted: Some(counted),
+            chunks,
             protocol,
         }
     }
@@ -125,6 +134,7 @@ pin_project! {
         #[pin]
         call: Option<F>,
         counted: Option<kontiki_connections::RequestGuard>,
+        chunks: Option<WholeChunks>,
         protocol: Protocol,
     }
 }
@@ -154,7 +164,12 @@ where
         let body = body.map_err(Into::into as fn(B::Error) -> BoxError);
         let answer = match this.protocol {
             Protocol::Http => {
-                ResponseBody::answer(body, counted, Ending::Error(BoxError::from), context)
+                let ending = Ending::Error(BoxError::from);
+                let answer = ResponseBody::answer(body, counted, ending, context);
+                match this.chunks.take() {
+                    Some(chunks) => answer.map(|body| body.in_whole_chunks(chunks, &parts.headers)),
+                    None => answer,
+                }
             }
             Protocol::Grpc => ResponseBody::answer(body, counted, Ending::Grpc, context),
             Protocol::GrpcWatch => Ok(ResponseBody::watch(body, counted, Ending::Grpc)),

@@ -3,6 +3,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "runs clients and servers")]
 
+mod whole_chunks;
+
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
