@@ -3,16 +3,18 @@
 //! Field names are those of the `.proto` files (camel case is accepted too), 64-bit numbers are
 //! strings, bytes are base64, zero values are omitted, and unknown fields are ignored.
 
+mod parse;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
+pub(super) use self::parse::parse;
 use crate::io::offload::offload_if;
 use crate::limits::INLINE_MESSAGE_BYTES;
 
-const INPUT: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const OUTPUT: SerializeOptions = SerializeOptions::new()
     .use_proto_field_name(true)
     .skip_default_fields(true);
@@ -47,16 +49,6 @@ pub(super) async fn from_protobuf(
         Ok(text.into())
     };
     offload_if(is_large, translate).await
-}
-
-/// Parses one request.
-///
-/// # Errors
-/// `InvalidArgument` if the text is not such a message.
-pub(super) fn parse(descriptor: &MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, Status> {
-    let mut json = serde_json::Deserializer::from_slice(text);
-    DynamicMessage::deserialize_with_options(descriptor.clone(), &mut json, &INPUT)
-        .map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// Appends a message to `text`.

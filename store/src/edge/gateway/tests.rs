@@ -90,6 +90,97 @@ fn numbers_are_strings_if_they_have_64_bits() {
     );
 }
 
+fn refusal(name: &str, input: &str) -> String {
+    let status = json::parse(&message(name), input.as_bytes()).expect_err(input);
+    assert_eq!(status.code(), Code::InvalidArgument);
+    status.message().to_owned()
+}
+
+fn check_lease(spelling: &str, expected: i64) {
+    check(
+        "etcdserverpb.PutRequest",
+        &format!(r#"{{"lease":{spelling}}}"#),
+        &format!(r#"{{"lease":"{expected}"}}"#),
+    );
+}
+
+#[test]
+fn integers_with_a_point_or_an_exponent_are_read_exactly() {
+    for (number, expected) in [
+        ("100.0", 100),
+        ("1E+2", 100),
+        ("0.01e4", 100),
+        ("-1500e-2", -15),
+        // No `f64` has these values.
+        ("9007199254740993.0", 9_007_199_254_740_993),
+        ("7.587848875715122e18", 7_587_848_875_715_122_000),
+        ("-9.223372036854775807e18", -i64::MAX),
+    ] {
+        check_lease(number, expected);
+        check_lease(&format!("\"{number}\""), expected);
+    }
+    check("etcdserverpb.PutRequest", r#"{"lease":"-0.0e7"}"#, "{}");
+}
+
+#[test]
+fn what_is_no_integer_of_the_fields_type_is_refused() {
+    for spelling in [
+        "1.5",
+        "1e-1",
+        "1e19",
+        "1e2000000000",
+        "9223372036854775808",
+        "true",
+        "[1]",
+        r#""""#,
+        r#"" 1""#,
+        r#""1.""#,
+        r#""0e""#,
+        r#""--1""#,
+        r#""01e1""#,
+        r#""0x10""#,
+        r#""1,000""#,
+    ] {
+        let refusal = refusal(
+            "etcdserverpb.PutRequest",
+            &format!(r#"{{"lease":{spelling}}}"#),
+        );
+        assert!(
+            refusal.starts_with("invalid value for int64 field lease"),
+            "{refusal}"
+        );
+    }
+
+    let negative = refusal("etcdserverpb.MemberRemoveRequest", r#"{"ID":-1}"#);
+    assert!(
+        negative.starts_with("invalid value for uint64 field ID"),
+        "{negative}"
+    );
+}
+
+#[test]
+fn spellings_that_only_etcd_refuses_keep_working() {
+    check_lease(r#""+7""#, 7);
+    check_lease(r#""007""#, 7);
+    check_lease("7.00000000000000000001", 7);
+    check_lease("9223372036854775808.0", i64::MAX);
+    check_lease(r#"6,"lease":7,"lease":null"#, 7);
+    check(
+        "etcdserverpb.PutRequest",
+        r#"{"key":"YQ="}"#,
+        r#"{"key":"YQ=="}"#,
+    );
+}
+
+#[test]
+fn a_oneof_takes_one_field() {
+    let name = "etcdserverpb.Compare";
+    check(name, r#"{"lease":null,"version":1}"#, r#"{"version":"1"}"#);
+
+    let refusal = refusal(name, r#"{"lease":0,"version":1}"#);
+    assert!(refusal.contains("target_union is already set"), "{refusal}");
+}
+
 #[test]
 fn bytes_are_base64_in_either_alphabet_with_optional_padding() {
     for input in [
@@ -97,18 +188,18 @@ fn bytes_are_base64_in_either_alphabet_with_optional_padding() {
         r#"{"key":"-_8="}"#,
         r#"{"key":"+/8"}"#,
         r#"{"key":"-_8"}"#,
+        r#"{"key":"+/\r\n8=\r\n"}"#,
+        r#"{"key":"-_8\n"}"#,
     ] {
         check("etcdserverpb.PutRequest", input, r#"{"key":"+/8="}"#);
     }
-    let refusal = json::parse(&message("etcdserverpb.PutRequest"), br#"{"key":"***"}"#)
-        .unwrap_err()
-        .to_string();
+    let refusal = refusal("etcdserverpb.PutRequest", r#"{"key":"***"}"#);
     assert!(refusal.contains("invalid base64"), "{refusal}");
 }
 
 #[test]
 fn enums_are_names_or_numbers_and_zero_is_omitted() {
-    for order in ["\"DESCEND\"", "2"] {
+    for order in ["\"DESCEND\"", "2", "2.0", "20e-1"] {
         let input = format!("{{\"sort_order\":{order},\"sort_target\":\"KEY\"}}");
         check(
             "etcdserverpb.RangeRequest",
@@ -116,6 +207,11 @@ fn enums_are_names_or_numbers_and_zero_is_omitted() {
             r#"{"sort_order":"DESCEND"}"#,
         );
     }
+    check(
+        "etcdserverpb.WatchCreateRequest",
+        r#"{"filters":["noput","NODELETE",7]}"#,
+        r#"{"filters":["NODELETE",7]}"#,
+    );
     check(
         "etcdserverpb.AlarmRequest",
         r#"{"action":"GET","memberID":0,"alarm":"NOSPACE"}"#,
