@@ -90,11 +90,11 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
     }
 
     let (parts, body) = request.into_parts();
-    let served = if call.streams_in || call.streams_out {
-        stream::over_http(&gateway, &call, &parts, body).await
-    } else {
-        gateway.unary(&call, &parts, body).await
-    };
+    if call.streams_in || call.streams_out {
+        return stream::over_http(&gateway, &call, &parts, body).await;
+    }
+
+    let served = gateway.unary(&call, &parts, body).await;
     served.unwrap_or_else(|status| answer::failure(&status))
 }
 

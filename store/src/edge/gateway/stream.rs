@@ -3,16 +3,18 @@
 //! Nothing is queued: the RPC pulls the next request, and the client's connection pulls the next
 //! response. When the client disconnects, the body is dropped and the RPC with it.
 
+use std::convert::Infallible;
+
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
-use futures::stream::{BoxStream, unfold};
+use futures::stream::{BoxStream, iter, unfold};
 use futures::{Stream, StreamExt, TryStreamExt};
 use prost_reflect::MessageDescriptor;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::json::{Encoded, Splitter};
 use super::table::Call;
@@ -26,40 +28,63 @@ pub(super) async fn over_http(
     call: &Call,
     head: &Parts,
     body: Body,
-) -> Result<Response, Status> {
+) -> Response {
     let pieces = body.into_data_stream().map_err(body_failure).boxed();
     let mut answers = match open(gateway, call, head, pieces).await {
         Ok(answers) => answers,
-        Err(status) => return Ok(failed(&status)),
+        // etcd reads a single request before the stream begins.
+        Err(Fault::Malformed(status)) if !call.streams_in => return answer::failure(&status),
+        Err(Fault::Malformed(status) | Fault::Failed(status)) => return failed(&status),
     };
 
     // The HTTP status depends on the first response.
     let first = match answers.next().await {
-        None => return Ok(answer::response(StatusCode::OK, Body::empty())),
-        Some(Err(status)) => return Ok(failed(&status)),
+        None => return Response::new(Body::empty()),
+        Some(Err(status)) => return failed(&status),
         Some(Ok(first)) => first,
     };
 
-    let lines = unfold(Some((Some(first), answers)), |state| async move {
-        let (first, mut answers) = state?;
-        if let Some(first) = first {
-            return Some((
-                Ok::<_, std::convert::Infallible>(first),
-                Some((None, answers)),
-            ));
-        }
+    let rest = unfold(Some(answers), |answers| async move {
+        let mut answers = answers?;
         match answers.next().await? {
-            Ok(line) => Some((Ok(line), Some((None, answers)))),
+            Ok(line) => Some((line, Some(answers))),
             // The HTTP status has been sent, so a later error becomes the last line.
-            Err(status) => Some((Ok(answer::failure_line(&status)), None)),
+            Err(status) => Some((answer::failure_line(&status), None)),
         }
     });
-    Ok(answer::response(StatusCode::OK, Body::from_stream(lines)))
+    answer::response(StatusCode::OK, chunked(iter([first]).chain(rest)))
 }
 
 fn failed(status: &Status) -> Response {
-    let body = Body::from(answer::failure_line(status));
+    let body = chunked(iter([answer::failure_line(status)]));
     answer::response(answer::http_status(status.code()), body)
+}
+
+fn chunked(lines: impl Stream<Item = Bytes> + Send + 'static) -> Body {
+    Body::from_stream(lines.map(Ok::<_, Infallible>))
+}
+
+/// Why a call does not start, or gets no further request.
+pub(super) enum Fault {
+    /// The body has something other than a request.
+    Malformed(Status),
+    Failed(Status),
+}
+
+impl Fault {
+    /// The parser also refuses a request that is only too large.
+    fn of_parser(status: Status) -> Self {
+        match status.code() {
+            Code::InvalidArgument => Self::Malformed(status),
+            _ => Self::Failed(status),
+        }
+    }
+}
+
+impl From<Status> for Fault {
+    fn from(status: Status) -> Self {
+        Self::Failed(status)
+    }
 }
 
 /// Starts the RPC once the first request has been parsed.
@@ -68,9 +93,10 @@ pub(super) async fn open(
     call: &Call,
     head: &Parts,
     pieces: Pieces,
-) -> Result<Answers, Status> {
+) -> Result<Answers, Fault> {
     let mut requests = Requests {
-        pieces,
+        // An empty body ends here, and is polled again for further requests.
+        pieces: pieces.fuse().boxed(),
         values: Splitter::new(gateway.request_bytes_max),
         call: call.clone(),
     };
@@ -114,23 +140,43 @@ struct Requests {
 
 impl Requests {
     /// The next request; `None` at the end of the body.
-    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         loop {
-            if let Some(value) = self.values.next()? {
-                return json::to_protobuf(&self.call.input, value).await.map(Some);
+            if let Some(value) = self.values.next().map_err(Fault::of_parser)? {
+                let request = json::to_protobuf(&self.call.input, value).await;
+                return request.map(Some).map_err(Fault::of_parser);
             }
             match self.pieces.next().await {
                 Some(piece) => self.values.push(&piece?),
                 None => {
-                    self.values.end()?;
+                    self.values.end().map_err(Fault::of_parser)?;
                     return Ok(None);
                 }
             }
         }
     }
 
-    /// Streams `first` and the remaining requests. A malformed request stops the stream and is
-    /// reported through `broken`.
+    /// A request after the first. As in etcd, a malformed one counts as the end of the body, so
+    /// that a stray byte does not end a watch that runs.
+    async fn next_or_end(&mut self) -> Result<Option<Bytes>, Status> {
+        let malformed = match self.next().await {
+            Ok(request) => return Ok(request),
+            Err(Fault::Failed(status)) => return Err(status),
+            Err(Fault::Malformed(status)) => status,
+        };
+        let error = malformed.message();
+        tracing::debug!(error, "ignoring the rest of a stream's requests");
+
+        // Only a connection that is read notices that its client has gone.
+        if self.call.outlives_requests {
+            self.values = Splitter::new(0);
+            while self.pieces.try_next().await?.is_some() {}
+        }
+        Ok(None)
+    }
+
+    /// Streams `first` and the remaining requests. A failure stops the stream and is reported
+    /// through `broken`.
     fn stream(
         self,
         first: Option<Bytes>,
@@ -142,7 +188,7 @@ impl Requests {
                 if let Some(first) = first {
                     return Some((first, (requests, None, broken)));
                 }
-                match requests.next().await {
+                match requests.next_or_end().await {
                     Ok(Some(request)) => return Some((request, (requests, None, broken))),
                     Ok(None) if requests.call.outlives_requests => {}
                     Ok(None) => return None,

@@ -6,7 +6,7 @@ use axum::http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use kontiki_api::DESCRIPTORS;
 use prost_reflect::DescriptorPool;
-use tonic::Code;
+use tonic::{Code, Status};
 use tower::ServiceExt;
 
 use super::json::{self, Splitter};
@@ -493,6 +493,9 @@ fn failures_have_the_codes_of_grpc_and_http() {
 
         let expected = "{\"error\":{\"code\":3,\"message\":\"invalid character '[' looking for beginning of value\"}}\n";
         assert_eq!(text, expected);
+
+        // A call with a single request refuses it before there is a stream.
+        check("/v3/election/observe", "{", 400, 3, "unexpected EOF").await;
         alone.member.shutdown().await;
     });
 }
@@ -634,25 +637,57 @@ fn a_call_waits_while_the_stream_limit_is_reached() {
     });
 }
 
+/// The next line of a streamed response.
+async fn line(body: &mut Body) -> String {
+    let frame = within(body.frame()).await.unwrap().unwrap();
+    bare(std::str::from_utf8(frame.data_ref().unwrap()).unwrap())
+}
+
+const CREATE: &str = r#"{"create_request":{"key":"Zm9v"}}"#;
+const CREATED: &str = "{\"result\":{\"created\":true}}\n";
+
 #[test]
-fn a_malformed_request_ends_its_stream_with_an_error() {
+fn a_malformed_request_ends_the_requests_of_a_stream_but_not_its_responses() {
     run(async {
         let alone = Alone::start().await;
         let router = Edge::new(alone.member.clone(), EdgeConfig::default()).router();
-        let (status, text) = post(
-            &router,
-            "/v3/watch",
-            r#"{"create_request":{"key":"Zm9v"}} nonsense"#,
-        )
-        .await;
-        assert_eq!(status, StatusCode::OK);
 
-        let last = text.lines().last().unwrap();
-        assert!(
-            last.starts_with(r#"{"error":{"code":3,"message":"invalid character 'n'"#),
-            "{text}"
-        );
+        let (_, renewed) = post(&router, "/v3/lease/keepalive", r#"{"ID":7},{"ID":8}"#).await;
+        assert_eq!(bare(&renewed), "{\"result\":{\"ID\":\"7\"}}\n");
+
+        let body = Body::from(format!("{CREATE} nonsense {CREATE}"));
+        let request = Request::post("/v3/watch").body(body).unwrap();
+        let response = within(router.clone().oneshot(request)).await.unwrap();
+        let mut body = response.into_body();
+        assert_eq!(line(&mut body).await, CREATED);
+
+        post(&router, "/v3/kv/put", r#"{"key":"Zm9v"}"#).await;
+        let event = line(&mut body).await;
+        assert!(event.starts_with(r#"{"result":{"events":"#), "{event}");
+
+        drop(body);
         assert!(alone.member.reader().nobody_watches());
+        alone.member.shutdown().await;
+    });
+}
+
+#[test]
+fn a_broken_body_ends_its_stream_with_an_error() {
+    run(async {
+        let alone = Alone::start().await;
+        let router = Edge::new(alone.member.clone(), EdgeConfig::default()).router();
+
+        for text in [CREATE.to_owned(), format!("{CREATE} nonsense")] {
+            let pieces = futures::stream::iter([Ok(text), Err(Status::unavailable("broken"))]);
+            let request = Request::post("/v3/watch").body(Body::from_stream(pieces));
+            let response = within(router.clone().oneshot(request.unwrap())).await;
+            let body = within(response.unwrap().into_body().collect()).await;
+
+            let lines = body.unwrap().to_bytes();
+            let last = b"{\"error\":{\"code\":14,\"message\":\"broken\"}}\n";
+            assert!(lines.ends_with(last), "{lines:?}");
+            assert!(alone.member.reader().nobody_watches());
+        }
         alone.member.shutdown().await;
     });
 }

@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::stream::Fault;
 use super::table::Call;
 use super::{Gateway, answer, stream};
 
@@ -68,7 +69,9 @@ async fn run(gateway: Arc<Gateway>, call: Call, head: Parts, socket: WebSocket) 
         let pieces = ReceiverStream::new(pieces).map(Ok).boxed();
         let mut answers = match stream::open(&gateway, &call, &head, pieces).await {
             Ok(answers) => answers,
-            Err(status) => return failed(&mut sink, &status).await,
+            Err(Fault::Malformed(status) | Fault::Failed(status)) => {
+                return failed(&mut sink, &status).await;
+            }
         };
         while let Some(line) = answers.next().await {
             match line {
