@@ -5,6 +5,7 @@
 //! `.proto` files; a new RPC only needs a line in [`table`].
 
 mod answer;
+mod deadline;
 mod json;
 mod stream;
 mod table;
@@ -31,6 +32,7 @@ use tonic::Status;
 use tonic::client::Grpc;
 use tonic::metadata::{MetadataKey, MetadataMap, MetadataValue};
 
+use self::deadline::Deadline;
 use self::json::{Encoded, Splitter};
 use self::table::Call;
 use crate::io::offload::offload_if;
@@ -94,8 +96,11 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
         return stream::over_http(&gateway, &call, &parts, body).await;
     }
 
-    let served = gateway.unary(&call, &parts, body).await;
-    served.unwrap_or_else(|status| answer::failure(&status))
+    let mut deadline = Deadline::start(&parts.headers);
+    let served = deadline.limit(gateway.unary(&call, &parts, body)).await;
+    served
+        .flatten()
+        .unwrap_or_else(|status| answer::failure(&status))
 }
 
 impl Gateway {

@@ -16,6 +16,7 @@ use prost_reflect::MessageDescriptor;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tonic::{Code, Status, Streaming};
 
+use super::deadline::Deadline;
 use super::json::{Encoded, Splitter};
 use super::table::Call;
 use super::{Gateway, answer, body_failure, json};
@@ -30,7 +31,9 @@ pub(super) async fn over_http(
     body: Body,
 ) -> Response {
     let pieces = body.into_data_stream().map_err(body_failure).boxed();
-    let mut answers = match open(gateway, call, head, pieces).await {
+    let mut deadline = Deadline::start(&head.headers);
+    let opened = deadline.limit(open(gateway, call, head, pieces)).await;
+    let mut answers = match opened.map_err(Fault::Failed).flatten() {
         Ok(answers) => answers,
         // etcd reads a single request before the stream begins.
         Err(Fault::Malformed(status)) if !call.streams_in => return answer::failure(&status),
@@ -38,16 +41,16 @@ pub(super) async fn over_http(
     };
 
     // The HTTP status depends on the first response.
-    let first = match answers.next().await {
+    let first = match answers.next_before(&mut deadline).await {
         None => return Response::new(Body::empty()),
         Some(Err(status)) => return failed(&status),
         Some(Ok(first)) => first,
     };
 
-    let rest = unfold(Some(answers), |answers| async move {
-        let mut answers = answers?;
-        match answers.next().await? {
-            Ok(line) => Some((line, Some(answers))),
+    let rest = unfold(Some((answers, deadline)), |state| async move {
+        let (mut answers, mut deadline) = state?;
+        match answers.next_before(&mut deadline).await? {
+            Ok(line) => Some((line, Some((answers, deadline)))),
             // The HTTP status has been sent, so a later error becomes the last line.
             Err(status) => Some((answer::failure_line(&status), None)),
         }
@@ -219,6 +222,11 @@ impl Answers {
             Ok(encoded) => answer::line(&self.output, encoded).await,
             Err(status) => Err(status),
         })
+    }
+
+    async fn next_before(&mut self, deadline: &mut Deadline) -> Option<Result<Bytes, Status>> {
+        let next = deadline.limit(self.next()).await;
+        next.unwrap_or_else(|expired| Some(Err(expired)))
     }
 
     async fn next_encoded(&mut self) -> Option<Result<Bytes, Status>> {

@@ -691,3 +691,33 @@ fn a_broken_body_ends_its_stream_with_an_error() {
         alone.member.shutdown().await;
     });
 }
+
+#[test]
+fn a_call_ends_at_the_timeout_in_its_header() {
+    run(async {
+        let alone = Alone::start().await;
+        let router = Edge::new(alone.member.clone(), EdgeConfig::default()).router();
+        let limited = async |path: &str, body: &'static str, timeout: &str| {
+            let request = Request::post(path).header("grpc-timeout", timeout);
+            let request = request.body(Body::from(body)).unwrap();
+            within(router.clone().oneshot(request)).await.unwrap()
+        };
+        let expired = r#"{"code":4,"message":"context deadline exceeded"}"#;
+
+        post(&router, "/v3/lease/grant", r#"{"ID":7,"TTL":600}"#).await;
+        post(&router, "/v3/lease/grant", r#"{"ID":8,"TTL":600}"#).await;
+        let holder = limited("/v3/lock/lock", r#"{"name":"bA==","lease":7}"#, "1H").await;
+        assert_eq!(holder.status(), StatusCode::OK);
+
+        let waiter = limited("/v3/lock/lock", r#"{"name":"bA==","lease":8}"#, "50m").await;
+        assert_eq!(waiter.status(), StatusCode::GATEWAY_TIMEOUT);
+        assert_eq!(line(&mut waiter.into_body()).await, expired);
+
+        // On a busy machine, the time may be over before the watch has been created.
+        let watch = limited("/v3/watch", CREATE, "50m").await.into_body();
+        let lines = within(watch.collect()).await.unwrap().to_bytes();
+        let last = format!("{{\"error\":{expired}}}\n");
+        assert!(lines.ends_with(last.as_bytes()), "{lines:?}");
+        alone.member.shutdown().await;
+    });
+}
