@@ -21,6 +21,7 @@ mod maintenance;
 mod metrics;
 mod offloading;
 mod range_stream;
+mod redirect;
 pub mod serve;
 mod serving;
 mod snapshot;

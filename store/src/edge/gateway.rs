@@ -19,9 +19,10 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method};
+use axum::http::{HeaderMap, Method, Uri};
 use axum::response::Response;
 use axum::routing::any;
 use bytes::Bytes;
@@ -35,6 +36,7 @@ use tonic::metadata::{MetadataKey, MetadataMap, MetadataValue};
 use self::deadline::Deadline;
 use self::json::{Encoded, Splitter};
 use self::table::Call;
+use super::redirect;
 use crate::io::offload::offload_if;
 use crate::mvcc::cost::Heavy;
 
@@ -65,7 +67,10 @@ pub(super) fn routes(grpc: Router, message_bytes_max: usize, streams_max: u32) -
     };
 
     let router = Router::new()
+        .route("/v3", any(async |uri: Uri| redirect::to("/v3/", &uri)))
+        .route("/v3/", any(serve))
         .route("/v3/{*path}", any(serve))
+        .route("/v3beta/", any(serve))
         .route("/v3beta/{*path}", any(serve));
     router.with_state(Arc::new(gateway))
 }
@@ -75,12 +80,13 @@ pub(super) fn has_path(path: &str) -> bool {
     path.starts_with("/v3/") || path.starts_with("/v3beta/")
 }
 
-async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
-    let path = request.uri().path();
-    let old = path
-        .strip_prefix("/v3beta/")
-        .map(|rest| format!("/v3/{rest}"));
-    let Some(call) = gateway.calls.get(old.as_deref().unwrap_or(path)).cloned() else {
+async fn serve(
+    State(gateway): State<Arc<Gateway>>,
+    unescaped: Result<Path<String>, PathRejection>,
+    request: Request,
+) -> Response {
+    let path = unescaped.ok().map(|Path(rest)| format!("/v3/{rest}"));
+    let Some(call) = path.and_then(|path| gateway.calls.get(path.as_str()).cloned()) else {
         return answer::failure(&Status::not_found("Not Found"));
     };
 

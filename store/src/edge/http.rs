@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tonic::Status;
 
-use super::{Edge, gateway, health, metrics, vars, version_json};
+use super::{Edge, gateway, health, metrics, redirect, vars, version_json};
 use crate::limits;
 use crate::tls::OverTls;
 
@@ -124,8 +124,8 @@ pub(super) fn plain(status: StatusCode, text: String) -> Response {
     (status, headers, text).into_response()
 }
 
-/// Refuses unknown hosts (DNS rebinding), adds CORS headers for allowed origins, and answers
-/// preflight requests.
+/// Refuses unknown hosts (DNS rebinding), adds CORS headers for allowed origins, answers preflight
+/// requests, and redirects paths that are not clean.
 async fn admit(State(edge): State<Edge>, request: Request, next: Next) -> Response {
     let config = &edge.config.http;
     if edge.ignores_certificate_name(&request) {
@@ -157,7 +157,10 @@ async fn admit(State(edge): State<Edge>, request: Request, next: Next) -> Respon
 
     let mut response = match *request.method() {
         Method::OPTIONS => StatusCode::OK.into_response(),
-        _ => next.run(request).await,
+        _ => match redirect::to_clean_path(request.uri()) {
+            Some(redirect) => redirect,
+            None => next.run(request).await,
+        },
     };
 
     if let Some(origin) = origin {

@@ -721,3 +721,27 @@ fn a_call_ends_at_the_timeout_in_its_header() {
         alone.member.shutdown().await;
     });
 }
+
+#[test]
+fn paths_are_unescaped_and_cleaned() {
+    run(async {
+        let alone = Alone::start().await;
+        let router = Edge::new(alone.member.clone(), EdgeConfig::default()).router();
+
+        for path in ["/v3/lease/%6ceases", "/v3beta/lease%2Fleases"] {
+            assert_eq!(post(&router, path, "").await.0, StatusCode::OK, "{path}");
+        }
+        for path in ["/v3/", "/v3beta/", "/v3/%ff", "/v3/lease/%256ceases"] {
+            let (_, text) = post(&router, path, "").await;
+            assert_eq!(text, r#"{"code":5,"message":"Not Found"}"#, "{path}");
+        }
+
+        for (path, location) in [("//v3/kv/put", "/v3/kv/put"), ("/v3?a", "/v3/?a")] {
+            let request = Request::post(path).body(Body::empty()).unwrap();
+            let response = within(router.clone().oneshot(request)).await.unwrap();
+            assert_eq!(response.status(), StatusCode::TEMPORARY_REDIRECT);
+            assert_eq!(response.headers()["location"], location);
+        }
+        alone.member.shutdown().await;
+    });
+}
