@@ -164,6 +164,11 @@ pub(super) fn assert_one_chunk_per_response<S: Read + Write>(connect: impl Fn() 
     let mut observe = post("/v3/election/observe", r#"{"name":"ZQ=="}"#);
     assert!(next(&mut observe)["kv"]["value"] == large);
 
+    // The path decides what a request is, not its content type.
+    let observe = Request::post("/v3/election/observe", r#"{"name":"ZQ=="}"#);
+    let mislabelled = observe.with("Content-Type: application/grpc");
+    assert!(next(&mut mislabelled.send(connect()))["kv"]["value"] == large);
+
     let mut renewals = post("/v3/lease/keepalive", r#"{"ID":7}{"ID":8}"#);
     assert_eq!(next(&mut renewals)["ID"], "7");
     assert_eq!(next(&mut renewals)["ID"], "8");
@@ -181,6 +186,23 @@ pub(super) fn assert_one_chunk_per_response<S: Read + Write>(connect: impl Fn() 
     let mut old = Request::post("/v3/election/observe", r#"{"name":"ZQ=="}"#);
     old.version = "HTTP/1.0";
     assert!(parse(old.send(connect()).line())["kv"]["value"] == large);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_ends_with_its_client_also_after_a_malformed_request() {
+    let cluster = StoreCluster::start(1).await;
+    let url = cluster.client_url(0);
+    let watchers = "etcd_debugging_mvcc_watcher_total";
+
+    // The server would not reach the end of the connection if it left these chunks unread.
+    let body = r#"{"create_request":{"key":"aw=="}}"#.to_owned() + &" wrong".repeat(100);
+    let mut request = Request::post("/v3/watch", &body);
+    request.chunk_size = Some(50);
+    let response = request.send(wire::connect(&url));
+    await_metric(&url, watchers, 1.0).await;
+
+    drop(response);
+    await_metric(&url, watchers, 0.0).await;
 }
 
 async fn leadership(urls: &[String]) {
