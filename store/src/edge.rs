@@ -24,6 +24,7 @@ mod range_stream;
 mod redirect;
 pub mod serve;
 mod serving;
+mod size_error;
 mod snapshot;
 mod surface;
 #[cfg(test)]

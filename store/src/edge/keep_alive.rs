@@ -16,6 +16,7 @@ use tonic::{Status, Streaming};
 
 use super::Edge;
 use super::access::Sender;
+use super::size_error::size_error;
 use crate::auth::Caller;
 use crate::error::StoreError;
 use crate::ids::LeaseId;
@@ -133,7 +134,7 @@ impl Session {
         while let Some(request) = ready {
             match request {
                 Some(Ok(request)) => renewals.push(self.enqueue(LeaseId(request.id))),
-                Some(Err(status)) => self.end(status),
+                Some(Err(status)) => self.end(size_error(&status).unwrap_or(status)),
                 None => self.requests = None,
             }
 

@@ -28,6 +28,7 @@ use tonic_prost::ProstCodec;
 use tower::Service;
 
 use super::access::{Sender, split};
+use super::size_error::size_error;
 use super::{Edge, wants_leader};
 use crate::auth::AuthError;
 use crate::error::StoreError;
@@ -297,9 +298,10 @@ impl Session {
                         Err(reason) => self.watch.refuse(&reason),
                     }
                 }
-                request = self.requests.message(), if accepts => match request? {
-                    Some(request) => self.handle(request),
-                    None => self.half_closed = true,
+                request = self.requests.message(), if accepts => match request {
+                    Ok(Some(request)) => self.handle(request),
+                    Ok(None) => self.half_closed = true,
+                    Err(status) => return Err(size_error(&status).unwrap_or(status)),
                 },
                 answer = Batched::new(self.watch.next_within(Some(Budget::BATCH))) => {
                     return Ok(answer);

@@ -477,6 +477,17 @@ fn failures_have_the_codes_of_grpc_and_http() {
             "{text}"
         );
 
+        let watch = format!(
+            r#"{{"create_request":{{"key":"{}"}}}}"#,
+            "YWFh".repeat(700_000)
+        );
+        let (status, text) = post(&router, "/v3/watch", &watch).await;
+        assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
+        assert!(
+            text.contains("larger than max (2100010 vs. 2097152)"),
+            "{text}"
+        );
+
         let large = format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "YWFh".repeat(600_000));
         check(
             "/v3/kv/put",

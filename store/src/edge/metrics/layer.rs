@@ -18,6 +18,7 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use super::body::{Metered, Requests};
+use crate::edge::size_error::size_error;
 use crate::io::clock::Stopwatch;
 use crate::metrics::RpcMetrics;
 use crate::metrics::rpc::Method;
@@ -167,32 +168,17 @@ pub(super) fn code(headers: &HeaderMap) -> Option<Code> {
         .map(|value| Code::from_bytes(value.as_bytes()))
 }
 
-/// tonic refuses messages above the size limit before our code runs. Translates its status into
-/// grpc-go's, which clients know.
+/// tonic refuses a single request above the size limit before our code runs.
 fn translate_size_error<R: Default>(response: Response<R>) -> Response<R> {
     if code(response.headers()) != Some(Code::OutOfRange) {
         return response;
     }
-    let Some(status) = Status::from_header_map(response.headers()) else {
-        return response;
-    };
-    let Some(sizes) = status
-        .message()
-        .strip_prefix("Error, decoded message length too large: found ")
-    else {
-        return response;
-    };
 
-    let mut sizes = sizes
-        .split(|c: char| !c.is_ascii_digit())
-        .filter(|number| !number.is_empty());
-    let (Some(size), Some(limit)) = (sizes.next(), sizes.next()) else {
-        return response;
-    };
-    Status::resource_exhausted(format!(
-        "grpc: received message larger than max ({size} vs. {limit})"
-    ))
-    .into_http()
+    let status = Status::from_header_map(response.headers());
+    match status.as_ref().and_then(size_error) {
+        Some(translated) => translated.into_http(),
+        None => response,
+    }
 }
 
 /// An RPC in flight; counts as cancelled if dropped before it finishes.
