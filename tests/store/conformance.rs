@@ -6,6 +6,7 @@
 //! handles differently.
 
 mod call;
+mod gateway;
 mod random;
 mod script;
 mod watches;
@@ -23,13 +24,14 @@ struct Pair {
     etcd: Server,
     kontiki: Server,
     is_3_4: bool,
-    _clusters: [StoreCluster; 2],
+    clusters: [StoreCluster; 2],
 }
 
 impl Pair {
     async fn start(etcd: PathBuf) -> Self {
         let of_etcd = StoreCluster::single(Command::new(etcd).arg("--log-level=error"));
-        let cluster = StoreCluster::start(1).await;
+        // etcd's default.
+        let cluster = StoreCluster::start_with(1, &["--cors=*"]).await;
         let etcd = Server::new("etcd", &of_etcd.client_url(0));
         of_etcd.await_ready(0).await;
         let kontiki = Server::new("kontiki", &cluster.client_url(0));
@@ -38,7 +40,7 @@ impl Pair {
             etcd,
             kontiki,
             is_3_4,
-            _clusters: [of_etcd, cluster],
+            clusters: [of_etcd, cluster],
         }
     }
 
@@ -70,9 +72,10 @@ impl Pair {
     }
 }
 
-/// The tests of one version. `$pair` is a future of a [`Pair`], or of `None` to skip.
+/// The tests of one version. `$pair` is a future of a [`Pair`], or of `None` to skip. Further
+/// tests may follow.
 macro_rules! compare_with {
-    ($version:ident, $pair:expr) => {
+    ($version:ident, $pair:expr $(, $test:item)*) => {
         mod $version {
             use super::*;
 
@@ -93,12 +96,23 @@ macro_rules! compare_with {
                 let Some(pair) = $pair.await else { return };
                 compare_watches(&pair).await;
             }
+
+            $($test)*
         }
     };
 }
 
 compare_with!(etcd_3_4, with_pinned_etcd());
-compare_with!(etcd_3_7, with_current_etcd());
+compare_with!(
+    etcd_3_7,
+    with_current_etcd(),
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn json_gateways_match() {
+        if let Some(pair) = with_current_etcd().await {
+            gateway::compare(&pair.clusters, seed());
+        }
+    }
+);
 
 async fn with_pinned_etcd() -> Option<Pair> {
     Some(Pair::start(client("etcd")).await)
@@ -131,11 +145,15 @@ async fn compare_scripted_requests(pair: &Pair) {
     }
 }
 
-async fn compare_random_requests(pair: &Pair) {
+fn seed() -> u64 {
     let seed =
         std::env::var("KONTIKI_SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
     println!("KONTIKI_SEED={seed}");
+    seed
+}
 
+async fn compare_random_requests(pair: &Pair) {
+    let seed = seed();
     let mut requests = random::Requests::new(seed);
     for number in 0..3000 {
         pair.call(
