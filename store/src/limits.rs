@@ -216,14 +216,18 @@ pub(crate) const SNAPSHOT_CHUNKS_IN_FLIGHT: usize = 4;
 pub const SNAPSHOT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The last call gets more time, in which the receiver reads all files at this rate.
 pub(crate) const SNAPSHOT_INSTALL_BYTES_PER_SECOND_MIN: u64 = 2 << 20;
-/// What a snapshot must leave free for the log, or its own size if that is less.
-pub(crate) const SNAPSHOT_DISK_RESERVE_BYTES: u64 = LOG_KEEP_BYTES;
+/// What a snapshot must leave free, or its own size if that is less: the shortest log and its spare
+/// files. A longer log takes only a share of what is free.
+pub(crate) const SNAPSHOT_DISK_RESERVE_BYTES: u64 = 4 * LOG_SEGMENT_BYTES;
+/// Time for which a member that has no room for a snapshot holds off the next attempt. It is well
+/// within [`SNAPSHOT_CALL_TIMEOUT`].
+pub(crate) const SNAPSHOT_NO_ROOM_PAUSE: Duration = Duration::from_secs(10);
 /// Pause after a refused snapshot, since each attempt flushes and links the whole state.
 pub(crate) const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// An interrupted snapshot is kept for this long, and for up to twice that.
 pub(crate) const SNAPSHOT_IDLE: Duration = Duration::from_secs(300);
 /// The log that is kept for a snapshot in flight may grow to the size of the state, or to this if
-/// it is more. Beyond that, the follower gets another snapshot.
+/// it is more, but not beyond the free disk space. Then the follower gets another snapshot.
 pub(crate) const LOG_RETAINED_BYTES: u64 = 1 << 30;
 
 /// How long an embedded API server's proposal is held for others, if that server stays busy.

@@ -1,7 +1,10 @@
 //! A full disk: the member exits with an error that names the disk, and the others keep working.
 //! Once there is space, it starts again without having lost an acknowledged write.
+//! [`catch_up`] has the disks that are too small for a snapshot.
 //!
 //! The disk is a small tmpfs in the mount namespace of the test's thread, and disappears with it.
+
+mod catch_up;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

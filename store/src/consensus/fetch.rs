@@ -20,8 +20,12 @@ use crate::ids::{LogIndex, MemberId};
 use crate::io::checkpoint::{CheckpointDir, Checkpoints};
 use crate::io::clock::{Clock, SystemClock};
 use crate::io::disk::disk;
+use crate::io::disk_full;
 use crate::io::offload::blocking;
-use crate::limits::{FETCH_IDLE, SNAPSHOT_CALL_TIMEOUT, SNAPSHOT_CHUNK_BYTES};
+use crate::io::time::sleep;
+use crate::limits::{
+    FETCH_IDLE, SNAPSHOT_CALL_TIMEOUT, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_NO_ROOM_PAUSE,
+};
 use crate::metrics::SnapshotMetrics;
 use crate::transport::client::Client;
 use crate::transport::{Kind, PeerError};
@@ -168,7 +172,16 @@ pub async fn fetch(
     let sizes: Vec<u64> = parts.iter().map(|part| part.size).collect();
     let metrics = metrics.clone();
     let path = dir.path().to_owned();
-    let mut incoming = blocking(move || Incoming::begin(&path, parts, metrics)).await?;
+    let mut incoming = match blocking(move || Incoming::begin(&path, parts, metrics)).await {
+        Err(error) if disk_full::is_full(&error) => {
+            tracing::warn!(member = %peer.member(), %error, "no room for a copy of the state");
+            release(peer).await;
+            // Callers retry every second, and each attempt makes the sender flush its state.
+            sleep(SNAPSHOT_NO_ROOM_PAUSE).await;
+            return Err(error.into());
+        }
+        begun => begun?,
+    };
 
     for (number, size) in sizes.into_iter().enumerate() {
         let mut offset = 0;
@@ -186,11 +199,15 @@ pub async fn fetch(
     }
 
     blocking(move || incoming.finish()).await?;
-    // Optional: the sender deletes an idle checkpoint anyway.
+    release(peer).await;
+    Ok((dir, applied))
+}
+
+/// Lets the sender delete its checkpoint. If the call fails, it does so once that has been idle.
+async fn release(peer: &Arc<Client>) {
     let _ = peer
         .call(Kind::FetchEnd, Bytes::new(), SNAPSHOT_CALL_TIMEOUT)
         .await;
-    Ok((dir, applied))
 }
 
 #[cfg(test)]

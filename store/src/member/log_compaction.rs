@@ -30,6 +30,13 @@ fn bytes_to_keep(tuning: &Tuning, free_bytes: Option<u64>) -> u64 {
     tuning.keep_bytes.min(affordable.max(least))
 }
 
+/// The log that may be kept for a snapshot in flight. A leader must not fill its own disk to spare
+/// a follower a second snapshot.
+fn bytes_to_retain(state_bytes: u64, free_bytes: Option<u64>) -> u64 {
+    let worthwhile = state_bytes.max(LOG_RETAINED_BYTES);
+    worthwhile.min(free_bytes.unwrap_or(u64::MAX))
+}
+
 pub(super) async fn run(replica: &Replica) {
     let mut last = Instant::now();
     while replica.pause(LOG_COMPACTION_INTERVAL).await {
@@ -76,7 +83,7 @@ async fn purge_log(replica: &Replica) {
 
     let (purged, _) = replica.log.bounds();
     if let Some(last) = last.filter(|last| purged.is_none_or(|purged| purged.index < *last)) {
-        let excess = last_beyond(replica.reader.size().total.max(LOG_RETAINED_BYTES));
+        let excess = last_beyond(bytes_to_retain(replica.reader.size().total, free_bytes));
         replica.raft.purge_bounded(last, excess).await;
     }
 }
@@ -97,6 +104,17 @@ mod tests {
 
         let free = [None, Some(100_000), Some(1024), Some(200), Some(0)];
         assert_eq!(free.map(kept_mib), [256, 256, 256, 50, 32]);
+    }
+
+    #[test]
+    fn the_log_for_a_snapshot_in_flight_ends_at_the_free_space() {
+        let retained_mib = |state_mib: u64, free_mib: Option<u64>| {
+            bytes_to_retain(state_mib << 20, free_mib.map(|free| free << 20)) >> 20
+        };
+
+        assert_eq!(retained_mib(50, None), 1024);
+        assert_eq!(retained_mib(4000, Some(100_000)), 4000);
+        assert_eq!(retained_mib(50, Some(120)), 120);
     }
 
     #[test]

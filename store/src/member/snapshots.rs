@@ -17,7 +17,7 @@ use crate::ids::MemberId;
 use crate::io::checkpoint::{CheckpointDir, Checkpoints};
 use crate::io::disk_full;
 use crate::io::offload::blocking;
-use crate::limits::SNAPSHOT_IDLE;
+use crate::limits::{SNAPSHOT_IDLE, SNAPSHOT_NO_ROOM_PAUSE};
 use crate::metrics::InProgress;
 use crate::transport::Kind;
 
@@ -49,6 +49,10 @@ impl Snapshots {
     }
 
     pub(super) async fn receive(&self, from: MemberId, kind: Kind, body: Bytes) -> Handled {
+        if kind == Kind::SnapshotBegin {
+            return self.begin(from, body).await;
+        }
+
         let receiver = self.receiver.clone();
         if kind == Kind::SnapshotEnd {
             let received = blocking(move || receiver.end(from, &body)).await;
@@ -57,11 +61,27 @@ impl Snapshots {
         }
 
         let answer = blocking(move || match kind {
-            Kind::SnapshotBegin => receiver.resume(from, &body),
             Kind::SnapshotDigest => receiver.reuse(from, &body),
             _ => receiver.chunk(from, body).map(|()| Bytes::new()),
         });
         answer.await.map_err(|error| self.reject(from, error))
+    }
+
+    async fn begin(&self, from: MemberId, manifest: Bytes) -> Handled {
+        let receiver = self.receiver.clone();
+        let error = match blocking(move || receiver.resume(from, &manifest)).await {
+            Err(error) if disk_full::is_full(&error) => error,
+            answer => return Ok(answer?),
+        };
+        tracing::warn!(%from, %error, "rejecting a snapshot; this member catches up once its disk has room");
+
+        // Entries that a flush covers are a second copy, and too old to help another member.
+        if let Some(flushed) = self.replica.raft.snapshot_end().checked_sub(1) {
+            self.replica.raft.purge_log(flushed).await;
+        }
+        // The leader repeats a refused snapshot every second, and flushes its state each time.
+        self.replica.pause(SNAPSHOT_NO_ROOM_PAUSE).await;
+        Err(error.into())
     }
 
     fn reject(&self, from: MemberId, error: io::Error) -> Refusal {

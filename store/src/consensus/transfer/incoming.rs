@@ -50,9 +50,8 @@ impl Incoming {
         }
 
         let sizes = missing.keys().map(|part| part.size);
-        let needed = sizes.fold(0, u64::saturating_add);
-        let reserve = needed.min(SNAPSHOT_DISK_RESERVE_BYTES);
-        disk_full::ensure_room(dir, needed.saturating_add(reserve))?;
+        let missing_bytes = sizes.fold(0, u64::saturating_add);
+        disk_full::ensure_room(dir, room_for(missing_bytes))?;
 
         Ok(Self {
             dir: dir.to_owned(),
@@ -154,6 +153,12 @@ impl Incoming {
         }
         disk().create(&path, part.size)
     }
+}
+
+/// The free disk space that a member needs to receive `bytes`. It keeps its old state until the new
+/// one is durable, so that space does not count.
+pub(crate) fn room_for(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes.min(SNAPSHOT_DISK_RESERVE_BYTES))
 }
 
 fn stays_inside(path: &str) -> bool {
