@@ -74,6 +74,7 @@ trait Database: Send + Sync {
     ) -> io::Result<()>;
     fn compact(&self, stop: &dyn Fn() -> bool);
     fn unflushed_bytes(&self) -> u64;
+    fn checkpoint_bytes(&self) -> u64;
 }
 
 /// An open database. Any thread may read it.
@@ -244,6 +245,12 @@ impl Engine {
     /// Memory used by unflushed writes.
     pub fn unflushed_bytes(&self) -> u64 {
         self.db.unflushed_bytes()
+    }
+
+    /// About the size of a checkpoint's files, if one were made now. Unlike the size of the
+    /// records, it is after compression, and includes garbage.
+    pub(crate) fn checkpoint_bytes(&self) -> u64 {
+        self.db.checkpoint_bytes()
     }
 }
 

@@ -464,6 +464,11 @@ impl Storage {
     pub fn unflushed_bytes(&self) -> u64 {
         self.core.engine().unflushed_bytes()
     }
+
+    /// See [`Engine::checkpoint_bytes`].
+    pub(crate) fn checkpoint_bytes(&self) -> u64 {
+        self.core.engine().checkpoint_bytes()
+    }
 }
 
 fn engine_options(options: &StateOptions) -> EngineOptions {

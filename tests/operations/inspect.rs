@@ -96,3 +96,47 @@ fn check_finds_the_agent_that_has_run_in_the_directory_of_kontiki_up() {
                 echo 1 > /sys/fs/selinux/enforce && kontiki check --data-dir /run/up'";
     await_words(&machine, line, &["warning: SELinux is enforcing"]);
 }
+
+/// The value of a metric of a server.
+#[track_caller]
+fn metric(server: &Machine, name: &str) -> f64 {
+    let page = server.kubectl("get --raw /metrics");
+    let value = page
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+    value.unwrap_or_else(|| panic!("{name} is missing"))
+}
+
+#[test]
+fn status_warns_while_a_disk_is_short_of_room_for_a_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let [first, second, third] =
+        &["first", "second", "third"].map(|name| Machine::boot(&mut network, dir.path(), name));
+    second.succeed("mkdir /var/lib/kontiki && mount -t tmpfs -o size=380m disk /var/lib/kontiki");
+    let join = first.create_cluster("");
+    second.spawn("server", &join[0]);
+    third.spawn("server", &join[0]);
+    first.await_status(0, |report| report["votersUp"] == 3);
+
+    // Random bytes, which do not compress.
+    first.succeed(
+        ". /var/lib/kontiki/server/etcdctl.env && for n in $(seq 70); do \
+         head -c 1000000 /dev/urandom | etcdctl put large/$n || exit; done",
+    );
+    let warning = "server second is running out of room to catch up after an outage";
+    let said = await_words(first, "kontiki status", &[warning]);
+    assert_eq!(said.matches("WARNING").count(), 1, "{said}");
+
+    // The alert compares these two. A snapshot would still fit.
+    let needs = metric(first, "kontiki_store_snapshot_needs_bytes");
+    let free = metric(second, "kontiki_store_disk_free_bytes");
+    assert!(needs < free && free < 1.5 * needs, "{needs} of {free}");
+
+    // The remedy, with a megabyte for its rounding.
+    let (_, remedy) = said.split_once("until more than ").unwrap();
+    let wanted_mb: f64 = remedy.split_once(" MB").unwrap().0.parse().unwrap();
+    let size = f64::from(380 << 20) + (wanted_mb + 1.0) * 1e6 - free;
+    second.succeed(&format!("mount -o remount,size={size:.0} /var/lib/kontiki"));
+    first.await_status(0, |report| report["votersUp"] == 3);
+}

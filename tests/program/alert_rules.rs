@@ -6,7 +6,12 @@ use crate::support::dev::Dev;
 
 const RULES: &str = include_str!("../../xtask/packaging/monitoring/kontiki.rules.yml");
 /// The words with an underscore that name no metric.
-const FUNCTIONS: [&str; 3] = ["histogram_quantile", "max_over_time", "min_over_time"];
+const FUNCTIONS: [&str; 4] = [
+    "group_left",
+    "histogram_quantile",
+    "max_over_time",
+    "min_over_time",
+];
 
 fn metrics_of_rules() -> BTreeSet<String> {
     let file: serde_json::Value = kontiki_encodings::yaml::from_slice(RULES.as_bytes()).unwrap();

@@ -24,6 +24,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::incoming::Incoming;
+pub(crate) use self::incoming::room_for;
 use self::parts::ChunkDigest;
 pub(super) use self::parts::{Part, list, read_chunk};
 pub use self::receiver::{Received, Receiver};

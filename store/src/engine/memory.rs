@@ -147,6 +147,10 @@ impl Database for Memory {
     fn unflushed_bytes(&self) -> u64 {
         self.state.lock().unflushed_bytes as u64
     }
+
+    fn checkpoint_bytes(&self) -> u64 {
+        encode(&self.state.lock().tables).len() as u64
+    }
 }
 
 impl Drop for Memory {

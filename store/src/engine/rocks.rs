@@ -101,6 +101,14 @@ impl Rocks {
             .ok()?
     }
 
+    fn sum_of_families(&self, property: &str) -> u64 {
+        let value = |family| self.db.property_int_value_cf(self.family(family), property);
+        FAMILIES
+            .iter()
+            .map(|family| value(*family).ok().flatten().unwrap_or(0))
+            .sum()
+    }
+
     fn resize_memtables(&self) {
         let tables = self.records_property("rocksdb.live-sst-files-size");
         let wanted = tables.unwrap_or(0) as usize / MEMTABLE_FRACTION;
@@ -258,14 +266,11 @@ impl Database for Rocks {
     }
 
     fn unflushed_bytes(&self) -> u64 {
-        let size = |family| {
-            self.db
-                .property_int_value_cf(self.family(family), "rocksdb.cur-size-all-mem-tables")
-        };
-        FAMILIES
-            .iter()
-            .map(|family| size(*family).ok().flatten().unwrap_or(0))
-            .sum()
+        self.sum_of_families("rocksdb.cur-size-all-mem-tables")
+    }
+
+    fn checkpoint_bytes(&self) -> u64 {
+        self.sum_of_families("rocksdb.live-sst-files-size") + self.unflushed_bytes()
     }
 }
 

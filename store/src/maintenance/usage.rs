@@ -19,6 +19,10 @@ pub struct Usage {
     pub growth_bytes: i64,
     /// The largest first. As with `du`, one includes those below it.
     pub prefixes: Vec<Prefix>,
+    /// The free disk space that another member needs to receive this one's state as a snapshot.
+    pub snapshot_needs_bytes: u64,
+    /// What is free on the state's disk, if its file system tells.
+    pub disk_free_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::replica::Replica;
+use crate::consensus::transfer::room_for;
 use crate::io::clock::{Clock, Stopwatch, SystemClock};
+use crate::io::disk::disk;
 use crate::io::offload::blocking;
 use crate::limits::{USAGE_IDLE_FACTOR, USAGE_INTERVAL};
 use crate::maintenance::usage::{Growth, Usage};
@@ -29,6 +31,10 @@ impl UsageSurvey {
         if self.replica.reader.auth_enabled() {
             usage.prefixes.clear();
         }
+
+        // These two are cheap, so they are never stale.
+        usage.snapshot_needs_bytes = room_for(self.replica.storage.checkpoint_bytes());
+        usage.disk_free_bytes = disk().free_bytes(&self.replica.config.data_dir.join("member"));
         usage
     }
 

@@ -1,9 +1,10 @@
 //! The state machine: keys, revisions, watchers, leases and the underlying database.
 
-use prometheus::{Histogram, IntCounter, IntGauge, IntGaugeVec, Registry};
+use prometheus::{Gauge, Histogram, IntCounter, IntGauge, IntGaugeVec, Registry};
 
 use super::{
-    CompactionMetrics, InProgress, WatchMetrics, counter, doubling, gauge, gauges, histogram,
+    CompactionMetrics, InProgress, WatchMetrics, counter, doubling, float_gauge, gauge, gauges,
+    histogram,
 };
 use crate::lease::table::LeaseChange;
 use crate::maintenance::usage::Usage;
@@ -48,6 +49,8 @@ pub struct StateMetrics {
     pub size_in_use: IntGauge,
     growth: IntGauge,
     prefixes: IntGaugeVec,
+    snapshot_needs: IntGauge,
+    disk_free: Gauge,
     pub auth_revision: IntGauge,
 }
 
@@ -154,6 +157,16 @@ impl StateMetrics {
                 "Size of the stored records below each of the largest prefixes.",
                 &["prefix"],
             ),
+            snapshot_needs: gauge(
+                r,
+                "kontiki_store_snapshot_needs_bytes",
+                "Free disk space that another member needs to receive this one's state.",
+            ),
+            disk_free: float_gauge(
+                r,
+                "kontiki_store_disk_free_bytes",
+                "Free space on the disk of the state; NaN if the file system does not tell.",
+            ),
             auth_revision: gauge(
                 r,
                 "etcd_debugging_auth_revision",
@@ -169,6 +182,10 @@ impl StateMetrics {
 
     pub(crate) fn set_usage(&self, usage: &Usage) {
         self.growth.set(usage.growth_bytes);
+        self.snapshot_needs
+            .set(usage.snapshot_needs_bytes.cast_signed());
+        self.disk_free
+            .set(usage.disk_free_bytes.map_or(f64::NAN, |free| free as f64));
 
         self.prefixes.reset();
         for prefix in &usage.prefixes {

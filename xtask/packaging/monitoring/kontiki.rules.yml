@@ -58,6 +58,17 @@ groups:
         annotations:
           summary: "The database of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its quota."
           description: "At the quota, the cluster refuses writes. Delete objects, or raise --quota-backend-bytes."
+      - alert: KontikiDiskShortForSnapshot
+        # As in `kontiki status`: the data can still grow by a quarter. A single server never gets a snapshot.
+        expr: |
+          kontiki_store_disk_free_bytes{job=~"kontiki.*"}
+            < on (job) group_left () 1.5 * max by (job) (kontiki_store_snapshot_needs_bytes)
+          and on (job, instance) etcd_network_known_peers > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is running out of disk space to catch up after an outage."
+          description: "Free or add disk space there, or delete objects. `kontiki status` says how much it needs."
 
   - name: kontiki-backups
     rules:

@@ -19,6 +19,9 @@ use crate::version::{VERSION, Version};
 const LAG_MAX: u64 = 10_000;
 /// More than a released ballast frees.
 const DISK_WARNING_BYTES: u64 = 128 << 20;
+/// The free space, relative to what a snapshot needs, below which a server is warned. Growth
+/// counts on both sides, so the data can then still grow by a quarter. The alert has the same rule.
+const SNAPSHOT_ROOM_PERCENT: u64 = 150;
 const JOIN_AGAIN: &str = "run `kontiki reset --server` here, and start with the command of `kontiki token create --role server`";
 /// Servers renew their certificates months before.
 const CERTIFICATE_WARNING_S: i64 = 30 * DAY_S;
@@ -341,6 +344,7 @@ impl Report {
         for (member, asked) in members.iter().zip(asked) {
             problems.extend(problems_of_member(member, asked, &quorum, now));
         }
+        problems.extend(short_of_room_for_snapshot(&members));
         problems.extend(differing_keys(&notes));
         problems.extend(overdue_backup(&notes, last_backup, now));
 
@@ -592,6 +596,37 @@ fn problems_of_member(
     let manifest = |why: &String| warning(format!("{name} cannot apply {why}"), "correct the file");
     problems.extend(note.manifest_errors.iter().map(manifest));
     problems
+}
+
+/// A server that falls behind receives the state of whichever leads then, beside its own.
+fn short_of_room_for_snapshot(members: &[Member]) -> Vec<Problem> {
+    // A single server has nobody to catch up with.
+    if members.len() < 2 {
+        return Vec::new();
+    }
+
+    let usages = members.iter().filter_map(|member| member.usage.as_ref());
+    let needed = usages
+        .map(|usage| usage.snapshot_needs_bytes)
+        .max()
+        .unwrap_or(0);
+    let wanted = needed.saturating_mul(SNAPSHOT_ROOM_PERCENT) / 100;
+
+    let problem = |member: &Member| {
+        let free = member.usage.as_ref()?.disk_free_bytes?;
+        (free < wanted).then(|| {
+            warning(
+                format!(
+                    "server {} is running out of room to catch up after an outage: a snapshot needs {} of its disk, which has {} free",
+                    member.label(),
+                    size(needed),
+                    size(free)
+                ),
+                format!("free or add disk space there until more than {} are free, or delete objects", size(wanted)),
+            )
+        })
+    };
+    members.iter().filter_map(problem).collect()
 }
 
 fn expiring(expiry: &Expiry, warning_s: i64, now: Timestamp, remedy: &str) -> Option<Problem> {

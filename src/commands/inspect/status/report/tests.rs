@@ -385,6 +385,30 @@ fn a_cluster_with_a_quorum_may_still_be_broken() {
     .assert_eq(&String::from_iter(lines));
 }
 
+#[test]
+fn every_disk_needs_room_for_the_largest_state_and_its_growth() {
+    let problems = |needs_and_free_mb: &[(u64, Option<u64>)]| {
+        let mut asked = servers(needs_and_free_mb.len() as u64);
+        for (server, (needs_mb, free_mb)) in asked.iter_mut().zip(needs_and_free_mb) {
+            let usage = &mut overview(server).usage;
+            usage.snapshot_needs_bytes = needs_mb * 1_000_000;
+            usage.disk_free_bytes = free_mb.map(|free| free * 1_000_000);
+        }
+
+        let report = Report::of_servers(&asked, None, Timestamp::from_second(NOW_S).unwrap());
+        let lines = |problem: &Problem| format!("{}\n{}\n", problem.message, problem.remedy);
+        report.problems.iter().map(lines).collect::<String>()
+    };
+
+    // The third is of a release that reports neither.
+    expect![[r#"
+        server b is running out of room to catch up after an outage: a snapshot needs 400 MB of its disk, which has 599 MB free
+        free or add disk space there until more than 600 MB are free, or delete objects
+    "#]]
+    .assert_eq(&problems(&[(400, Some(600)), (10, Some(599)), (0, None)]));
+    assert_eq!(problems(&[(400, Some(200))]), "");
+}
+
 fn skew_between(a: &str, b: &str) -> Option<String> {
     let nodes = [node("a", "True", a), node("b", "True", b)];
     skew(&[], &nodes.each_ref().map(NodeRow::of), Some(VERSION)).map(|problem| problem.message)
