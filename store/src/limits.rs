@@ -431,6 +431,13 @@ pub const AUTHENTICATE_RETRIES: usize = 8;
 pub const EMPTY_STORE_BYTES: u64 = 1024;
 /// Default space quota. etcd's default.
 pub const QUOTA_BYTES: u64 = 2 << 30;
+/// On a small disk, the default is this share of it: room for the old state and a snapshot, each
+/// with its garbage.
+pub(crate) const QUOTA_DISK_DIVISOR: u64 = 3;
+/// Set aside before that, for the log, a snapshot's reserve and a server's ballast.
+pub(crate) const QUOTA_DISK_OVERHEAD_BYTES: u64 = 192 << 20;
+/// The least share, so that a store on a disk of hardly more than that overhead is still usable.
+pub(crate) const QUOTA_TINY_DISK_DIVISOR: u64 = 8;
 /// Quota above which a warning is logged: the size that `kontiki bench size` has tested.
 pub const QUOTA_BYTES_SUGGESTED: i64 = 32 << 30;
 /// Interval at which a member notes its size, and looks for its largest prefixes.

@@ -24,7 +24,8 @@ pub use self::former_paths::*;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MaintenanceOptions {
-    /// etcd's `--quota-backend-bytes`: 0 is the default of 2 GiB, negative disables the quota.
+    /// etcd's `--quota-backend-bytes`: 0 is the default of 2 GiB, or less in a cluster that was
+    /// founded on a small disk. Negative disables the quota.
     pub quota_backend_bytes: i64,
     /// etcd's `--auto-compaction-mode` and `--auto-compaction-retention`.
     pub auto_compaction: AutoCompaction,

@@ -30,6 +30,7 @@ mod copies;
 mod corruption_check;
 pub mod credentials;
 mod deadlines;
+mod default_quota;
 mod defragment;
 mod election_timer;
 mod elections;

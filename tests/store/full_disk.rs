@@ -21,6 +21,8 @@ use rustix::mount::{MountPropagationFlags, mount_change};
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The member whose disk is small.
 const SMALL: usize = 1;
+/// The default quota would end the writes before the disk is full.
+const NO_QUOTA: &str = "--quota-backend-bytes=-1";
 
 /// Runs `test` on a thread with a separate mount namespace, which its child processes inherit.
 fn in_mount_namespace(test: impl Future<Output = ()> + Send) {
@@ -93,7 +95,7 @@ async fn start(megabytes: u32) -> (StoreCluster, SmallDisk) {
     let mut disk = None;
     let prepare =
         |cluster: &StoreCluster| disk = Some(SmallDisk::mount(&cluster.data_dir(SMALL), megabytes));
-    let cluster = StoreCluster::start_on(3, &[], prepare).await;
+    let cluster = StoreCluster::start_on(3, &[NO_QUOTA], prepare).await;
     (cluster, disk.unwrap())
 }
 

@@ -53,7 +53,7 @@ pub(super) async fn text(url: &str, path: &str, body: &str) -> (u16, String) {
 }
 
 /// The value of a metric; `name` includes the labels.
-async fn metric(url: &str, name: &str) -> Option<f64> {
+pub(super) async fn metric(url: &str, name: &str) -> Option<f64> {
     let (_, metrics) = text(url, "/metrics", "").await;
     metrics
         .lines()

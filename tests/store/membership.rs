@@ -54,7 +54,7 @@ fn initial_cluster(added: &str) -> String {
 }
 
 /// Adds a member through `etcdctl`, starts it, and returns its index.
-fn grow(cluster: &mut StoreCluster, etcdctl: &Etcdctl, options: &[&str]) -> usize {
+pub(super) fn grow(cluster: &mut StoreCluster, etcdctl: &Etcdctl, options: &[&str]) -> usize {
     let new = cluster.prepare_member();
     let (name, url) = (
         cluster.name(new).to_owned(),

@@ -58,6 +58,11 @@ pub trait Disk: Send + Sync + 'static {
         None
     }
 
+    /// The size of the file system of `dir`, if that is known.
+    fn capacity_bytes(&self, _dir: &Path) -> Option<u64> {
+        None
+    }
+
     fn read_text(&self, path: &Path) -> io::Result<String> {
         String::from_utf8(self.read(path)?)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
@@ -154,6 +159,11 @@ impl Disk for LocalDisk {
         let found = rustix::fs::statvfs(dir).ok()?;
         // ramfs and some FUSE file systems report no blocks at all.
         (found.f_blocks > 0).then(|| found.f_bavail.saturating_mul(found.f_frsize))
+    }
+
+    fn capacity_bytes(&self, dir: &Path) -> Option<u64> {
+        let found = rustix::fs::statvfs(dir).ok()?;
+        (found.f_blocks > 0).then(|| found.f_blocks.saturating_mul(found.f_frsize))
     }
 }
 

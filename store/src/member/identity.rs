@@ -4,8 +4,8 @@
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use super::member_list::{load_peers, peers, save_peers};
-use super::{MemberConfig, StartError};
+use super::member_list::{decode_answer, load_peers, peers, save_peers};
+use super::{MemberConfig, StartError, default_quota};
 use crate::cluster::join::{Addresses, JoinError, MemberList, find, host_names};
 use crate::ids::{ClusterId, MemberId};
 use crate::io::disk::disk;
@@ -18,7 +18,7 @@ use crate::limits::{
 use crate::transport::client::call_url;
 use crate::transport::dial::Dialer;
 use crate::transport::{JOINER, Kind};
-use crate::{codec, wal};
+use crate::wal;
 
 /// How a member with an empty log starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub(super) async fn identify(
         return Ok(StartMode::NewCluster);
     }
 
-    let list = fetch_member_list(config, dialer).await?;
+    let (list, lowered_quota_bytes) = fetch_member_list(config, dialer).await?;
     let listed: Vec<Vec<String>> = config
         .peers
         .values()
@@ -86,6 +86,8 @@ pub(super) async fn identify(
         // leader without it.
         save_peers(config, list.clone()).await?;
     }
+
+    default_quota::save(config, lowered_quota_bytes)?;
 
     config.peers = peers(list);
     tracing::info!(member_id = %config.id, cluster_id = %config.cluster_id, "joining an existing cluster");
@@ -137,11 +139,11 @@ async fn find_resolving(
     }
 }
 
-/// Fetches the member list from any other member.
+/// Fetches the member list and the lowered default quota from any other member.
 async fn fetch_member_list(
     config: &MemberConfig,
     dialer: &Dialer,
-) -> Result<MemberList, StartError> {
+) -> Result<(MemberList, Option<u64>), StartError> {
     let others = config.peers.iter().filter(|(id, _)| **id != config.id);
     let urls: Vec<&String> = others.flat_map(|(_, peer)| &peer.peer_urls).collect();
     let deadline = Instant::now() + JOIN_TIMEOUT;
@@ -159,9 +161,9 @@ async fn fetch_member_list(
         while let Some((url, answer)) = answers.next().await {
             let answer = answer.map_err(|error| error.to_string());
             match answer
-                .and_then(|answer| codec::decode(&answer).map_err(|error| error.to_string()))
+                .and_then(|answer| decode_answer(&answer).map_err(|error| error.to_string()))
             {
-                Ok(list) => return Ok(list),
+                Ok(answer) => return Ok(answer),
                 Err(error) => reason = format!("{url}: {error}"),
             }
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -11,7 +12,7 @@ use super::read_index::Reads;
 use super::replica::Replica;
 use super::{MemberConfig, Peer, StartError, member_file};
 use crate::cluster::join::{ListedMember, MemberList};
-use crate::codec;
+use crate::codec::{self, CodecError};
 use crate::ids::MemberId;
 use crate::io::offload::blocking;
 use crate::io::time::{sleep, timeout};
@@ -97,6 +98,23 @@ pub(super) fn applied(replica: &Replica) -> MemberList {
     MemberList {
         cluster: replica.config.cluster_id,
         members: members.collect(),
+    }
+}
+
+/// The answer to [`Kind::MemberList`]. A [lowered default quota](super::default_quota) follows the
+/// list, where older releases ignore it.
+pub(super) async fn answer(replica: &Replica, reads: &Arc<Reads>) -> Bytes {
+    let mut answer = codec::encode(&current(replica, reads).await);
+    if let Some(bytes) = replica.lowered_quota_bytes {
+        answer.extend(codec::encode(&bytes));
+    }
+    answer.into()
+}
+
+pub(super) fn decode_answer(answer: &[u8]) -> Result<(MemberList, Option<u64>), CodecError> {
+    match codec::decode(answer) {
+        Ok((list, quota_bytes)) => Ok((list, Some(quota_bytes))),
+        Err(_) => Ok((codec::decode(answer)?, None)),
     }
 }
 

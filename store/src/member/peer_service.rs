@@ -185,9 +185,7 @@ async fn call(parts: &Parts, from: MemberId, kind: Kind, body: Bytes) -> Handled
         }
         Kind::Recall => parts.recalls.handle_recall(from, &body).await,
         Kind::IsKnown => Ok(encoded(&standing(&parts.replica, from))),
-        Kind::MemberList => Ok(encoded(
-            &member_list::current(&parts.replica, &parts.reads).await,
-        )),
+        Kind::MemberList => Ok(member_list::answer(&parts.replica, &parts.reads).await),
         Kind::MayChange => parts.changes.handle_may_change(&body),
         Kind::FetchBegin | Kind::FetchPart | Kind::FetchEnd => {
             parts.snapshots.clone().send_state(from, kind, body).await

@@ -29,6 +29,8 @@ use crate::wal::WalReader;
 
 pub(super) struct Replica {
     pub(super) config: MemberConfig,
+    /// The quota in `config`, if that is a [lowered default](super::default_quota).
+    pub(super) lowered_quota_bytes: Option<u64>,
     pub(super) metrics: Arc<Metrics>,
 
     pub(super) raft: Raft,

@@ -23,7 +23,7 @@ use super::parts::{Parts, Prepared};
 use super::peer_service::PeerService;
 use super::recovery::{self, Others, Recovered};
 use super::replica::Replica;
-use super::{Leadership, MemberConfig, StartError, rollback};
+use super::{Leadership, MemberConfig, StartError, default_quota, rollback};
 use crate::cluster::Address;
 use crate::cluster::versions::Versions;
 use crate::consensus::StateMachine;
@@ -125,6 +125,12 @@ pub(super) async fn start_on(
         lost_log::refuse_if_known(&config, &clients).await?;
     }
 
+    // These touch one small file, and nothing is served yet.
+    if is_log_empty && mode == StartMode::NewCluster && state.applied().index.0 == 0 {
+        default_quota::found(&config)?;
+    }
+    let lowered_quota_bytes = default_quota::apply(&mut config)?;
+
     let machine = Machine::new(state, checkpoints.clone(), requests.clone())
         .map_err(|error| data(&config.data_dir, &error))?;
     let machine = machine.measured(
@@ -139,6 +145,7 @@ pub(super) async fn start_on(
     let (leadership_sender, leadership) = watch::channel(Leadership::default());
     let replica = Replica {
         config,
+        lowered_quota_bytes,
         metrics,
         raft,
         log,

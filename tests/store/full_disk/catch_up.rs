@@ -5,6 +5,8 @@ use std::fs::DirEntry;
 use rand::RngCore;
 
 use super::*;
+use crate::store::gateway::metric;
+use crate::store::membership::grow;
 use crate::support::store::kontiki_store;
 use crate::support::wait_for;
 
@@ -39,7 +41,7 @@ fn leave_free(disk: &SmallDisk, mib: u64) -> PathBuf {
 async fn start_with_data(mib: usize) -> (StoreCluster, SmallDisk) {
     let mut cluster = StoreCluster::new(3);
     let disk = SmallDisk::mount(&cluster.data_dir(SMALL), 600);
-    cluster.start_member(SMALL);
+    cluster.start_member_by(SMALL, kontiki_store().arg(NO_QUOTA));
     for member in OTHERS {
         cluster.start_member_by(member, kontiki_store().args(SHORT_LOG));
     }
@@ -151,5 +153,90 @@ fn a_member_that_refuses_a_snapshot_drops_its_old_log() {
         cluster.await_ready(SMALL).await;
         cluster.assert_same_hash().await;
         assert!(!cluster.logged(SMALL).contains("the state is corrupt"));
+    });
+}
+
+async fn quota_mib(cluster: &StoreCluster, member: usize) -> u64 {
+    cluster.await_ready(member).await;
+    let url = cluster.client_url(member);
+    let bytes = metric(&url, "etcd_server_quota_backend_bytes").await;
+    bytes.unwrap() as u64 >> 20
+}
+
+#[test]
+fn a_member_catches_up_with_all_that_the_default_quota_accepts() {
+    in_mount_namespace(async {
+        let mount_all = |cluster: &StoreCluster| {
+            for member in 0..3 {
+                SmallDisk::mount(&cluster.data_dir(member), 400);
+            }
+        };
+        let mut cluster = StoreCluster::start_on(3, &SHORT_LOG, mount_all).await;
+        let quota_mib = quota_mib(&cluster, SMALL).await;
+        for n in 1..quota_mib {
+            put(&cluster, SMALL, &format!("k{n}"), noise()).await;
+        }
+        leave_behind(&mut cluster).await;
+
+        let beyond = pb::PutRequest {
+            key: "k-beyond".into(),
+            value: vec![0; 1_500_000].into(),
+            ..Default::default()
+        };
+        let refused = KvClient::new(cluster.channel(0)).put(beyond).await;
+        assert!(refused.unwrap_err().message().contains("space exceeded"));
+
+        cluster.start_member(SMALL);
+        await_line(&cluster, SMALL, "applied snapshot");
+        cluster.await_ready(SMALL).await;
+        cluster.assert_same_hash().await;
+    });
+}
+
+#[test]
+fn a_member_that_joins_takes_over_the_founders_quota() {
+    in_mount_namespace(async {
+        let mount = |cluster: &StoreCluster| drop(SmallDisk::mount(&cluster.data_dir(0), 492));
+        let mut cluster = StoreCluster::start_on(1, &[], mount).await;
+        let etcdctl = cluster.etcdctl(&[0]);
+        let joiner = grow(&mut cluster, &etcdctl, &[]);
+        assert_eq!(quota_mib(&cluster, joiner).await, 100);
+
+        cluster.kill(joiner);
+        cluster.start_member(joiner);
+        assert_eq!(quota_mib(&cluster, joiner).await, 100);
+
+        cluster.kill(joiner);
+        cluster.start_member_by(
+            joiner,
+            kontiki_store().arg("--quota-backend-bytes=209715200"),
+        );
+        assert_eq!(quota_mib(&cluster, joiner).await, 200);
+    });
+}
+
+#[test]
+fn a_small_disk_does_not_lower_the_quota_of_an_existing_cluster() {
+    in_mount_namespace(async {
+        // Founded with the flag, its directory is like that of an older release.
+        let mut cluster = StoreCluster::new(1);
+        SmallDisk::mount(&cluster.data_dir(0), 160);
+        cluster.start_member_by(0, kontiki_store().arg(NO_QUOTA));
+        cluster.await_ready(0).await;
+        // More than the 20 MiB that a new cluster would get on this disk.
+        for n in 0..24 {
+            put(&cluster, 0, &format!("k{n}"), noise()).await;
+        }
+
+        cluster.kill(0);
+        cluster.start_member(0);
+        assert_eq!(quota_mib(&cluster, 0).await, 2048);
+
+        SmallDisk::mount(&cluster.data_dir(0).with_file_name("m1"), 160);
+        let etcdctl = cluster.etcdctl(&[0]);
+        let joiner = grow(&mut cluster, &etcdctl, &[]);
+        assert_eq!(quota_mib(&cluster, joiner).await, 2048);
+        assert!(cluster.data_dir(joiner).ends_with("m1"));
+        put(&cluster, joiner, "k", noise()).await;
     });
 }

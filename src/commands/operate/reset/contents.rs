@@ -48,6 +48,7 @@ const OF_MEMBER: &[&str] = &[
     "log",
     "members",
     "peer-key",
+    "quota",
     "snapshots",
     "state",
     "unconfirmed",

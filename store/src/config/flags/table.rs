@@ -71,7 +71,7 @@ pub const TABLE: &[Flag] = &[
     flag(Member, "listen-peer-urls", Urls, "http://localhost:2380", "URLs to listen on for peers."),
     flag(Member, "listen-client-urls", Urls, "http://localhost:2379", "URLs to listen on for clients: http://, https://, unix:// or unixs://. http and https can share an address."),
     flag(Member, "listen-client-http-urls", Urls, "", "Separate URLs for HTTP clients; --listen-client-urls then serve only gRPC."),
-    flag(Member, "quota-backend-bytes", Signed, "0", "Database size that raises an alarm and stops writes; 0 means 2 GiB, a negative value no limit."),
+    flag(Member, "quota-backend-bytes", Signed, "0", "Database size that raises an alarm and stops writes; 0 means 2 GiB, or less for a cluster that was founded on a small disk; a negative value means no limit."),
     flag(Member, "max-txn-ops", Unsigned, "128", "Maximum number of operations in a transaction."),
     flag(Member, "max-request-bytes", Unsigned, "1572864", "Maximum size of a request."),
     flag(Member, "max-concurrent-streams", Unsigned32, "4294967295", "Maximum number of concurrent streams per connection."),
