@@ -240,3 +240,23 @@ fn a_small_disk_does_not_lower_the_quota_of_an_existing_cluster() {
         put(&cluster, joiner, "k", noise()).await;
     });
 }
+
+#[test]
+fn a_damaged_state_is_replaced_once_there_is_room_for_a_copy() {
+    in_mount_namespace(async {
+        let (mut cluster, disk) = start_with_data(20).await;
+        cluster.kill(SMALL);
+        std::fs::write(disk.dir.join("member/state/damaged"), "planted").unwrap();
+
+        let other_file = leave_free(&disk, 10);
+        cluster.start_member(SMALL);
+        let line = await_line(&cluster, SMALL, "no room for a copy");
+        let (needed, free) = needed_and_free_mib(&line);
+        assert!((40..45).contains(&needed) && free <= 10, "{line}");
+
+        std::fs::remove_file(other_file).unwrap();
+        await_line(&cluster, SMALL, "fetched the state");
+        cluster.await_ready(SMALL).await;
+        cluster.assert_same_hash().await;
+    });
+}
