@@ -101,7 +101,10 @@ mod tests {
 
         let headers = HeaderMap::from_iter([(
             COOKIE,
-            format!("ä=1; route=old; {pair}").try_into().unwrap(),
+            format!("ä=1; route=old; {pair}")
+                .into_bytes()
+                .try_into()
+                .unwrap(),
         )]);
         let mut pods = [a, b, c];
         assert_eq!(

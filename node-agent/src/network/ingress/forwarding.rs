@@ -381,7 +381,7 @@ mod tests {
     fn no_upgrade_leads_to_more_http() {
         for offer in ["h2c", "websocket, H2C", "HTTP/2.0", "TLS/1.2", "h2c, é"] {
             let request = Request::get("/").header(CONNECTION, "upgrade");
-            let request = request.header(UPGRADE, offer).body(()).unwrap();
+            let request = request.header(UPGRADE, offer.as_bytes()).body(()).unwrap();
             assert_eq!(upgrade(request.headers()), None);
         }
     }

@@ -85,7 +85,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert("x-forwarded-proto", "https".parse().unwrap());
             for line in lines {
-                headers.append("x-forwarded-for", line.parse().unwrap());
+                headers.append("x-forwarded-for", line.as_bytes().try_into().unwrap());
             }
             let client = trusted.client(
                 Client {
