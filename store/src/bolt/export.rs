@@ -211,7 +211,7 @@ fn bucket<W: Write>(writer: &mut Writer<W>, name: &str, pairs: &[Pair]) -> io::R
 
 fn members(engine: &Engine, mark: &Mark) -> Result<Vec<pb::Member>, OpenError> {
     let membership = mark.membership.membership();
-    let learners: Vec<_> = membership.learner_ids().collect();
+    let learners: Vec<_> = membership.non_write_voter_ids().collect();
 
     let mut members = Vec::new();
     for (id, address) in membership.nodes() {
