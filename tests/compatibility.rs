@@ -5,5 +5,6 @@ mod fixture;
 mod newer_data;
 mod old_data;
 mod operated_cluster;
+mod raft_messages;
 mod rolling_upgrade;
 mod routes;

@@ -4,7 +4,9 @@
 //! `cargo xtask upgrade-test` sets `KONTIKI_PREVIOUS` to the program of a release. Without it, the
 //! machines start with this tree's program too.
 
+mod elections;
 mod leases;
+mod members;
 
 use std::path::{Path, PathBuf};
 

@@ -1,20 +1,13 @@
 //! Leases in every mix of releases: old and new members renew them for each other, whichever leads.
 
-use std::path::PathBuf;
-use std::process::Command;
-
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::lease_client::LeaseClient;
-use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use kontiki_eventually::eventually;
 use tonic::transport::Channel;
 
-use crate::support::KONTIKI;
-use crate::support::dev::TIMEOUT;
-use crate::support::store::StoreCluster;
+use super::members::{MEMBERS, move_leader, start_previous, upgrade};
 
-const MEMBERS: usize = 3;
 /// There are more leases than a follower has in flight to a leader that takes one lease per call.
 const LEASES: i64 = 300;
 const TTL_S: i64 = 600;
@@ -23,24 +16,14 @@ const SHORT_TTL_S: i64 = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_lease_is_lost_and_none_outlives_its_ttl() {
-    let previous = std::env::var_os("KONTIKI_PREVIOUS").map_or(KONTIKI.into(), PathBuf::from);
-    let mut cluster = StoreCluster::new(MEMBERS);
-    for member in 0..MEMBERS {
-        cluster.start_member_by(member, Command::new(&previous).arg("store"));
-    }
-    for member in 0..MEMBERS {
-        cluster.await_ready(member).await;
-    }
+    let mut cluster = start_previous().await;
 
     let channel = cluster.channel(0);
     let grants = (1..=LEASES).map(|lease| grant_with_key(channel.clone(), lease, TTL_S));
     futures::future::join_all(grants).await;
 
     for upgraded in 0..MEMBERS {
-        cluster.process(upgraded).terminate(TIMEOUT);
-        cluster.forget(upgraded);
-        cluster.start_member(upgraded);
-        cluster.await_ready(upgraded).await;
+        upgrade(&mut cluster, upgraded).await;
 
         // The last member runs the old release until the last step.
         for leader in [upgraded, MEMBERS - 1] {
@@ -87,27 +70,6 @@ async fn await_keys(channel: Channel, expected: i64) {
         answer.is_ok_and(|answer| answer.into_inner().count == expected)
     };
     eventually("the short lease has expired, and no other", is_reached).await;
-}
-
-async fn move_leader(cluster: &StoreCluster, to: usize) {
-    let mut successor = MaintenanceClient::new(cluster.channel(to));
-    let status = successor.status(pb::StatusRequest {}).await.unwrap();
-    let target_id = status.into_inner().header.unwrap().member_id;
-
-    let moved = async || {
-        let leader = cluster.leader().await;
-        if leader == to {
-            return true;
-        }
-
-        // A member that has just started may not have caught up yet.
-        let mut leader = MaintenanceClient::new(cluster.channel(leader));
-        let _ = leader
-            .move_leader(pb::MoveLeaderRequest { target_id })
-            .await;
-        false
-    };
-    eventually("the leader has moved", moved).await;
 }
 
 /// Renews all leases on one stream, with the expired lease among them.
