@@ -381,6 +381,8 @@ pub const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// HTTP/2 flow control windows for data from clients.
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+/// Small frames of a client's connection that are gathered into one write.
+pub(crate) const CORKED_BYTES_MAX: usize = 16 << 10;
 
 /// Largest value in a bbolt file, in bytes of its pages; a file with a larger one is rejected as
 /// corrupt.

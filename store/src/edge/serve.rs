@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "listens on sockets")]
 
 mod accounted;
+mod corked;
 
 use std::convert::Infallible;
 use std::io;
@@ -27,6 +28,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tower::{Service, ServiceExt};
 
 use self::accounted::Accounted;
+use self::corked::Corked;
 use super::Surface;
 pub use crate::io::network::Socket;
 use crate::io::network::Stream;
@@ -378,7 +380,7 @@ where
     let account = place.account().clone();
     let stream = account.below_http(super::authority::UrlAuthority::new(stream));
     let chunks = WholeChunks::default();
-    let stream = chunks.below_http(stream);
+    let stream = Corked::new(chunks.below_http(stream));
 
     let service = Accounted {
         service,
