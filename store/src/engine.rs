@@ -19,6 +19,7 @@ mod generations;
 #[cfg(test)]
 mod memory;
 mod rocks;
+mod runs;
 #[cfg(test)]
 mod tests;
 
@@ -266,8 +267,6 @@ pub enum Step {
 
 impl Records for Engine {
     fn load(&self, stamps: &[Stamp]) -> Option<Vec<Bytes>> {
-        self.db
-            .get_records(stamps)
-            .unwrap_or_else(|error| self.abort_unreadable(&error))
+        runs::load(&*self.db, stamps).unwrap_or_else(|error| self.abort_unreadable(&error))
     }
 }

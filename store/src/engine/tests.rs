@@ -155,3 +155,41 @@ fn a_large_store_gets_larger_tables() {
     let tables = write(1, 2100);
     assert_eq!(write(16, 1), tables + 1);
 }
+
+#[test]
+fn many_records_come_in_the_order_of_their_stamps_or_not_at_all() {
+    let stamp = |main, sub| Stamp { main, sub };
+    for_both(|open, dir| {
+        // Revision 150 is too large for a scan to step over, and revision 300 is missing.
+        let mut stored: Vec<Stamp> = (1..=400).map(Stamp::first).collect();
+        stored.retain(|stamp| stamp.main != 300);
+        stored.extend((1..1000).map(|sub| stamp(150, sub)));
+
+        let engine = open(dir).unwrap();
+        for half in stored.chunks(700) {
+            engine.flush().unwrap();
+            let mut batch = Batch::default();
+            for stamp in half {
+                batch.put(Family::Records, &stamp.to_bytes(), &stamp.to_bytes());
+            }
+            engine.write(batch).unwrap();
+        }
+
+        let cases: [(Vec<i64>, bool); 7] = [
+            ((1..=100).collect(), true),
+            ((1..=140).rev().step_by(2).collect(), true),
+            ((1..=70).chain(1..=70).collect(), true),
+            ((100..=200).rev().collect(), true),
+            ((1..400).step_by(6).collect(), true),
+            ((250..=350).collect(), false),
+            ((301..=401).collect(), false),
+        ];
+        for (revisions, is_whole) in cases {
+            let stamps: Vec<Stamp> = revisions.iter().copied().map(Stamp::first).collect();
+            let record = |stamp: &Stamp| Bytes::copy_from_slice(&stamp.to_bytes());
+            let expected = is_whole.then(|| stamps.iter().map(record).collect());
+
+            assert_eq!(engine.load(&stamps), expected, "{revisions:?}");
+        }
+    });
+}
