@@ -12,11 +12,14 @@ const START: Duration = Duration::from_secs(10);
 
 pub async fn unmap_after_start() {
     tokio::time::sleep(START).await;
-    tokio::task::spawn_blocking(|| {
-        if let Err(error) = unmap() {
-            tracing::debug!(%error, "cannot unmap the program's pages");
-        }
-    });
+    tokio::task::spawn_blocking(unmap_now);
+}
+
+/// Blocks for about a millisecond.
+pub(crate) fn unmap_now() {
+    if let Err(error) = unmap() {
+        tracing::debug!(%error, "cannot unmap the program's pages");
+    }
 }
 
 fn unmap() -> std::io::Result<()> {

@@ -14,6 +14,8 @@ pub const LOG_MARK_PAUSE: Duration = Duration::from_millis(5);
 pub const LOG_MARK_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Newest log entries cached in memory; older ones are read from disk.
 pub const LOG_CACHE_BYTES: usize = 4 << 20;
+/// Small entries take about twice their size, and this many cover all that are usually in flight.
+pub(crate) const LOG_CACHE_ENTRIES: usize = 4096;
 /// Entries per read from the log, for a follower or for apply.
 pub const LOG_READ_BYTES_MAX: usize = 1 << 20;
 
@@ -88,6 +90,8 @@ pub const LEASE_CHANGES_KEPT: usize = 2 * PROPOSALS_MAX;
 
 /// Recent events in memory; a watcher that is further behind replays from disk.
 pub const WATCH_RING_BYTES: usize = 4 << 20;
+/// The same in revisions, because small ones take about twice their size.
+pub(crate) const WATCH_RING_REVISIONS: usize = 4096;
 /// Revisions per watch response.
 pub const WATCH_RESPONSE_REVISIONS: usize = 1000;
 /// Event bytes after which a watch response takes no further revision.

@@ -21,7 +21,7 @@ use kontiki_store::edge::ETCD_VERSION;
 use kontiki_store::limits::CACHE_BYTES;
 
 pub use self::running::Running;
-use crate::process::{logging, notify, signals};
+use crate::process::{logging, notify, program_text, signals};
 use crate::version::{VERSION, Version};
 
 /// Read by [`command_line`], in Go's syntax.
@@ -107,6 +107,9 @@ fn run(settings: &StoreSettings) -> Result<()> {
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
         let running = Running::start(settings, CACHE_BYTES).await?;
+        // A member has no caches to fill, so its start ends here.
+        program_text::unmap_now();
+
         let ready = running.ready.clone();
         tokio::spawn(async move {
             ready.cancelled().await;

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::limits::LOG_CACHE_ENTRIES;
 use crate::wal_format::recovery::Damage;
 use crate::wal_format::{Entry, EntryId, Position, Record};
 
@@ -212,7 +213,7 @@ impl Tail {
             "only cached entries count towards the cache's size"
         );
 
-        while self.cache_bytes > self.cache_bytes_max {
+        while self.cache_bytes > self.cache_bytes_max || self.cache.len() > LOG_CACHE_ENTRIES {
             let Some(entry) = self.cache.front() else {
                 return;
             };
@@ -523,6 +524,21 @@ mod tests {
         let slice = tail.slice(0, 3, usize::MAX);
         assert_eq!(slice.stored, [(id(1, 0), place(0))]);
         assert_eq!(slice.cached.len(), 2);
+    }
+
+    #[test]
+    fn the_cache_keeps_a_limited_number_of_small_entries() {
+        let ids: Vec<_> = (0..=LOG_CACHE_ENTRIES as u64).map(|at| id(1, at)).collect();
+        let mut tail = tail(&ids);
+        tail.cache_bytes_max = usize::MAX;
+        for id in ids {
+            tail.written(id, place(id.index));
+        }
+
+        tail.evict();
+        let slice = tail.slice(0, tail.next(), usize::MAX);
+        assert_eq!(slice.stored, [(id(1, 0), place(0))]);
+        assert_eq!(slice.cached.len(), LOG_CACHE_ENTRIES);
     }
 
     #[test]

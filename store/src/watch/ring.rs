@@ -7,7 +7,7 @@ use kontiki_api::mvccpb::event::EventType;
 use kontiki_api::mvccpb::{Event, KeyValue};
 
 use crate::io::offload::discard;
-use crate::limits::INLINE_BATCH_KEYS;
+use crate::limits::{INLINE_BATCH_KEYS, WATCH_RING_REVISIONS};
 use crate::mvcc::interval::Interval;
 use crate::mvcc::record::Kind;
 
@@ -125,7 +125,7 @@ impl Drop for Block {
     }
 }
 
-/// Consecutive revisions without gaps, limited in bytes. The newest one is always kept.
+/// Consecutive revisions without gaps, limited in bytes and number. The newest one is always kept.
 #[derive(Debug)]
 pub struct Ring {
     blocks: VecDeque<Arc<Block>>,
@@ -172,14 +172,32 @@ impl Ring {
         self.bytes += block.bytes;
         self.blocks.push_back(Arc::new(block));
 
-        while self.bytes > self.bytes_max && self.blocks.len() > 1 {
+        while self.is_over_budget() && self.blocks.len() > 1 {
             let oldest = self.blocks.pop_front().expect("more than one block");
             self.bytes -= oldest.bytes;
         }
     }
 
+    fn is_over_budget(&self) -> bool {
+        self.bytes > self.bytes_max || self.blocks.len() > WATCH_RING_REVISIONS
+    }
+
     /// Clears the ring and continues after `revision`.
     pub fn reset(&mut self, revision: i64) {
         *self = Self::new(revision, self.bytes_max);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ring_keeps_a_limited_number_of_small_revisions() {
+        let mut ring = Ring::new(0, usize::MAX);
+        for revision in 1..=WATCH_RING_REVISIONS as i64 + 1 {
+            ring.push(Block::new(revision, Vec::new()));
+        }
+        assert_eq!(ring.first(), 2);
     }
 }
