@@ -24,6 +24,7 @@ macro_rules! listed {
 mod campaign;
 mod clients;
 mod cluster;
+mod congestion_tests;
 mod contenders;
 mod coordination;
 mod exclusion;

@@ -181,6 +181,9 @@ impl Probes {
         if congestion::is_suspect(&self.replica, member) {
             let test = congestion::test(&self.replica, control.clone());
             running.start(Check::Congestion(member), test);
+        } else {
+            // An old verdict would depose a leader whose link recovers a moment after the others.
+            self.replica.links.to(member).is_congested = false;
         }
         // In every round: the others may agree later, or have had a longer log so far.
         if congestion::is_confirmed(&self.replica, member) {
