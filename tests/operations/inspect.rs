@@ -134,9 +134,9 @@ fn status_warns_while_a_disk_is_short_of_room_for_a_snapshot() {
     assert!(needs < free && free < 1.5 * needs, "{needs} of {free}");
 
     // The remedy, with a megabyte for its rounding.
-    let (_, remedy) = said.split_once("until more than ").unwrap();
-    let wanted_mb: f64 = remedy.split_once(" MB").unwrap().0.parse().unwrap();
-    let size = f64::from(380 << 20) + (wanted_mb + 1.0) * 1e6 - free;
+    let (_, remedy) = said.split_once("free or add more than ").unwrap();
+    let missing_mb: f64 = remedy.split_once(" MB").unwrap().0.parse().unwrap();
+    let size = f64::from(380 << 20) + (missing_mb + 1.0) * 1e6;
     second.succeed(&format!("mount -o remount,size={size:.0} /var/lib/kontiki"));
     first.await_status(0, |report| report["votersUp"] == 3);
 }

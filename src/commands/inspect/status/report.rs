@@ -614,15 +614,24 @@ fn short_of_room_for_snapshot(members: &[Member]) -> Vec<Problem> {
 
     let problem = |member: &Member| {
         let free = member.usage.as_ref()?.disk_free_bytes?;
+        let state = if free < needed {
+            "has no room to catch up when it is far behind"
+        } else {
+            "is running out of room to catch up after an outage"
+        };
+
         (free < wanted).then(|| {
             warning(
                 format!(
-                    "server {} is running out of room to catch up after an outage: a snapshot needs {} of its disk, which has {} free",
+                    "server {} {state}: a snapshot needs {} of its disk, which has {} free",
                     member.label(),
                     size(needed),
                     size(free)
                 ),
-                format!("free or add disk space there until more than {} are free, or delete objects", size(wanted)),
+                format!(
+                    "free or add more than {} of disk space there, or delete objects",
+                    size(wanted - free)
+                ),
             )
         })
     };

@@ -403,9 +403,14 @@ fn every_disk_needs_room_for_the_largest_state_and_its_growth() {
     // The third is of a release that reports neither.
     expect![[r#"
         server b is running out of room to catch up after an outage: a snapshot needs 400 MB of its disk, which has 599 MB free
-        free or add disk space there until more than 600 MB are free, or delete objects
+        free or add more than 1.0 MB of disk space there, or delete objects
     "#]]
     .assert_eq(&problems(&[(400, Some(600)), (10, Some(599)), (0, None)]));
+    expect![[r#"
+        server b has no room to catch up when it is far behind: a snapshot needs 400 MB of its disk, which has 399 MB free
+        free or add more than 201 MB of disk space there, or delete objects
+    "#]]
+    .assert_eq(&problems(&[(400, Some(600)), (10, Some(399))]));
     assert_eq!(problems(&[(400, Some(200))]), "");
 }
 
