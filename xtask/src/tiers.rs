@@ -211,6 +211,8 @@ const ALONE: &[&str] = &[
     FAILOVER_SPEED,
     SERVICES_SPEED,
     "control/server controllers::a_pending_pod_is_bound_without_delay",
+    // A round must finish some paged lists between its faults, which a starved one does not.
+    "e2e kubernetes::api_faults::storage::",
     "e2e kubernetes::storm::",
     "e2e program::bench::a_running_server_",
     "e2e program::bench::bottlenecks::",
