@@ -21,6 +21,7 @@ TIMES = "--duration=2s --warm-up=500ms --pairs=3"
 # Arguments of `kontiki bench`, by the name of their results.
 AGAINST_ETCD = {
     "store": f"{STORE_LOADS} {TIMES}",
+    "others": f"lease-keep-alive:1 watch-slow:100 range-100k:1 {TIMES}",
     "follower": f"put:1 --follower {TIMES}",
     "paced": f"watch-latency:100 --rate=200 {TIMES}",
     "distance": "put:3 get:3 put:300 get:300 --round-trip=100ms --duration=3s --pairs=3",

@@ -410,7 +410,7 @@ fn every_disk_needs_room_for_the_largest_state_and_its_growth() {
         server b has no room to catch up when it is far behind: a snapshot needs 400 MB of its disk, which has 399 MB free
         free or add more than 201 MB of disk space there, or delete objects
     "#]]
-    .assert_eq(&problems(&[(400, Some(600)), (10, Some(399))]));
+    .assert_eq(&problems(&[(400, Some(600)), (10, Some(399)), (0, None)]));
     assert_eq!(problems(&[(400, Some(200))]), "");
 }
 
