@@ -124,11 +124,12 @@ fn a_lease_is_not_renewed_while_a_revoke_that_has_timed_out_is_in_the_log() {
     finds_on::<5>(
         without_checkpoints(),
         Bug::RestartForgetsExpiry,
-        async |_, [leader, _, stopped @ ..]| {
+        async |_, [leader, stopped @ ..]| {
             grant(&leader, LEASE, 2).await;
             sleep(ALMOST_TWO).await;
 
-            // The quorum returns in the same term, and commits the revoke a moment later.
+            // The quorum returns in the same term, and commits the revoke a moment later. A
+            // follower that kept running would have pre-votes waiting, and could end the term.
             hang_disks(&stopped, 11 * MOMENT);
             pause(&stopped, 10 * MOMENT).await;
 
