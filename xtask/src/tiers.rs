@@ -64,6 +64,7 @@ const SLOW: &[&str] = &[
     "e2e compatibility::rolling_upgrade::",
     "e2e examples::visits::",
     "e2e kubernetes::api_faults::servers::",
+    "e2e kubernetes::api_faults::storage::",
     "e2e kubernetes::control_on_etcd::",
     "e2e kubernetes::controllers::",
     "e2e kubernetes::cut_off::",
@@ -157,6 +158,7 @@ const GUARDS: &[&str] = &[
     "e2e operations::restarts::",
     // All that guards stored data and acknowledged writes.
     "e2e compatibility::",
+    "e2e kubernetes::api_faults::storage::",
     "e2e kubernetes::devices::a_cdi_",
     "e2e kubernetes::devices::claims::claims_outlast_",
     "e2e kubernetes::devices::failover::",
