@@ -107,12 +107,17 @@ fn run(settings: &StoreSettings) -> Result<()> {
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
         let running = Running::start(settings, CACHE_BYTES).await?;
-        // A member has no caches to fill, so its start ends here.
-        program_text::unmap_now();
 
+        let member = running.member.clone();
         let ready = running.ready.clone();
         tokio::spawn(async move {
+            // A member has no caches to fill. Most of its start is over when it admits clients,
+            // and the rest when it has published its name.
+            member.ready().await;
+            program_text::unmap_now();
             ready.cancelled().await;
+            program_text::unmap_now();
+
             notify::State::Ready.send();
         });
         running.until(shutdown).await;
