@@ -1,16 +1,19 @@
-//! `cargo xtask simulate` runs the store or the controllers in their simulator, which is part of
-//! their unit tests. With `--api`, it runs API servers under faults, which is an end-to-end test.
+//! `cargo xtask simulate` runs the store, the controllers or local volumes in their simulator, which
+//! is part of their unit tests. With `--api`, it runs API servers under faults, which is an
+//! end-to-end test.
 
 use crate::process::{Failure, cargo, run, step};
 use crate::{generators, programs, setup};
 
 const STORE_TEST: &str = "simulation::campaign::the_store_keeps_its_promises";
 const CONTROLLERS_TEST: &str = "stories::faults_do_not_change_how_a_story_ends";
+const VOLUMES_TEST: &str = "local_volumes::model::the_last_write_of_a_claim_is_in_use_or_reported";
 
 pub fn command(rest: &[String]) -> Result<(), Failure> {
     let (part, name, rest) = match rest {
         [flag, rest @ ..] if flag == "--api" => return generators::api_faults(rest),
         [flag, rest @ ..] if flag == "--controllers" => ("controllers", CONTROLLERS_TEST, rest),
+        [flag, rest @ ..] if flag == "--volumes" => ("rules", VOLUMES_TEST, rest),
         _ => ("store", STORE_TEST, rest),
     };
     let arguments = match *rest.iter().map(String::as_str).collect::<Vec<_>>() {
@@ -19,11 +22,11 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
         ["--minutes", minutes] if minutes.parse::<u32>().is_ok_and(|minutes| minutes > 0) => {
             rest.join(" ")
         }
-        ["--planted"] => rest.join(" "),
+        ["--planted"] if part != "rules" => rest.join(" "),
         ["--planted", _] if part == "store" => rest.join(" "),
         _ => {
             return Err(Failure::new(
-                "usage: cargo xtask simulate [--controllers | --api] [--seed NUMBER | --minutes NUMBER | --planted [BUG]]",
+                "usage: cargo xtask simulate [--controllers | --volumes | --api] [--seed NUMBER | --minutes NUMBER | --planted [BUG]]",
             ));
         }
     };

@@ -1,12 +1,31 @@
 //! What the control plane, node agents and commands agree on about the volumes of the built-in
-//! provisioner: which are kept after their deletion, and how one moves to another node.
+//! provisioner: whose data a directory holds, and how a volume moves to another node.
+//!
+//! [`copy`] has what a node's disk says, [`survey`] judges it against the API, and [`changes`] says
+//! what the node does about a request.
+
+mod changes;
+mod copy;
+#[cfg(test)]
+mod model;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, NodeSelector, PersistentVolume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+pub use self::changes::{Change, Disposal, Place, Refusal};
+pub use self::copy::{
+    DELETED_VOLUME_KEPT, Form, Record, VolumeCopy, is_named_after, new_copy_name, stem,
+};
+pub use self::survey::{Conflict, FormerAge, FormerCopy, Reference, Survey, Verdict};
 use crate::affinity;
+use crate::annotations::VOLUME_USED;
 
 /// If this annotation of a StorageClass or a PersistentVolume is `false`, a deleted volume is not
 /// kept.
@@ -19,13 +38,27 @@ pub const MOVE: &str = "kontiki/move";
 /// This annotation holds the time at which the controller ends the move. The mover asks for more
 /// time by removing the annotation, so only the controller's clock counts.
 pub const MOVE_EXPIRES: &str = "kontiki/move-expires";
-/// The route of the API server that copies a volume as its [`Move`] says.
+/// This annotation holds the directory of a [`Move`] once its node has the data. Only an API server
+/// sets it.
+pub const MOVE_VERIFIED: &str = "kontiki/move-verified";
+/// This annotation lists the copies that the last moves have left, each as a [`Move`].
+pub const LEFT_COPIES: &str = "kontiki/left-copies";
+/// The route of the API server that copies a volume as its [`Move`] says. The right to it is also
+/// the right to begin and to end a move.
 pub const COPY_PATH: &str = "/kontiki/v1/volumes/copy";
+/// The route of the API server that has a node take one of its copies for that of a [`Move`].
+pub const ADOPT_PATH: &str = "/kontiki/v1/volumes/adopt";
+/// The route of the API server at which a node asks for the [`Reference`]s to a list of directories,
+/// and for those of its other volumes.
+pub const REFERENCES_PATH: &str = "/kontiki/v1/volumes/references";
+/// The reason of the Event about a kept copy that was deleted before its time.
+pub const DELETED_EARLY: &str = "KeptVolumeDeleted";
 /// The label of a Node by which a volume's affinity ties the volume to that node.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
 
-const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-const PROVISIONER: &str = "kontiki/local-path";
+/// This annotation of a PersistentVolume names its provisioner.
+pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+pub const PROVISIONER: &str = "kontiki/local-path";
 
 /// Where a volume is going. Each attempt has a directory of its own, so that no late request and no
 /// pod takes one copy for another.
@@ -53,6 +86,42 @@ pub struct Kept {
     pub bytes: Option<u64>,
 }
 
+/// An agent's answer to `GET /volume-inventory`. Other releases read it, so new fields need
+/// defaults.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Inventory {
+    pub survey: Survey,
+    /// Why the node does not use its `volumes/`, and the remedy. The survey is empty then.
+    pub disk_problem: Option<String>,
+    /// What the node can take before it deletes kept copies or evicts pods.
+    pub room: Option<Size>,
+    /// The sizes of the kept copies that are measured, by file name.
+    pub kept_bytes: BTreeMap<String, u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Size {
+    pub bytes: u64,
+    pub inodes: u64,
+}
+
+/// An agent's answer to `GET /volumes/NAME/size`, which is `null` until it has measured the copy.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Contents {
+    pub size: Size,
+    /// The latest time of modification among the files, as pods have set it.
+    pub modified: Option<Timestamp>,
+}
+
+/// The body of a request to [`ADOPT_PATH`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct AdoptRequest {
+    pub volume: String,
+    /// The copy's file name, on the node of the volume's [`Move`].
+    pub copy: String,
+}
+
 /// The body of a request to [`COPY_PATH`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct CopyRequest {
@@ -74,6 +143,33 @@ impl Move {
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
         serde_json::from_str(annotation(&volume.metadata, MOVE)?).ok()
     }
+}
+
+/// Whether an update of the volume may give it this path. A move ends with one such write, so that
+/// a failure leaves one copy in use.
+pub fn may_switch(volume: &PersistentVolume, path: &str) -> bool {
+    let (Some(moving), Some(_)) = (Move::of(volume), directory_of(volume)) else {
+        return false;
+    };
+    let name = volume.metadata.name.as_deref().unwrap_or_default();
+
+    // A volume that no pod has used has nothing to copy.
+    let is_ready = annotation(&volume.metadata, MOVE_VERIFIED) == Some(&moving.directory)
+        || annotation(&volume.metadata, VOLUME_USED).is_none();
+    is_ready
+        && path.rsplit('/').next() == Some(&moving.directory)
+        && is_named_after(&moving.directory, name)
+}
+
+/// Reads [`LEFT_COPIES`]. Whoever may patch the volume can write that, so the copies of other
+/// volumes are ignored.
+pub fn left_copies(volume: &PersistentVolume) -> Vec<Move> {
+    let name = volume.metadata.name.as_deref().unwrap_or_default();
+    let listed = annotation(&volume.metadata, LEFT_COPIES).unwrap_or_default();
+
+    let mut copies: Vec<Move> = serde_json::from_str(listed).unwrap_or_default();
+    copies.retain(|copy| is_named_after(&copy.directory, name));
+    copies
 }
 
 /// Whether a StorageClass or a PersistentVolume wants deleted data gone at once.
