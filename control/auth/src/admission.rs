@@ -4,6 +4,7 @@ mod certificate_signers;
 pub mod claim_access;
 pub mod node_restriction;
 mod owner_references;
+pub mod volume_move;
 
 use kontiki_kinds::admission::Plugin;
 use kontiki_kinds::admission::certificate_subject_restriction::CertificateSubjectRestriction;

@@ -6,7 +6,9 @@ use kontiki_informers::action::Action;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
 use kontiki_informers::{object, volumes};
-use kontiki_rules::local_volumes::{self, MOVE, MOVE_EXPIRES, RESTORES, forbids_keeping};
+use kontiki_rules::local_volumes::{
+    self, MOVE, MOVE_EXPIRES, Move, RESTORES, forbids_keeping, left_copies,
+};
 use serde_json::{Value, json};
 
 use super::VOLUME;
@@ -24,16 +26,40 @@ pub(super) fn disposal(
     let node = node.to_owned();
     let name = name.to_owned();
 
-    let class = cluster
-        .storage_classes
-        .get(&Key::cluster(volumes::class_name(volume)));
-    if forbids_keeping(&volume.metadata)
-        || class.is_some_and(|class| forbids_keeping(&class.metadata))
-    {
+    if !may_keep(cluster, volume) {
         return Action::RemoveDirectory { node, name };
     }
     let claim = local_volumes::claim_of(volume).unwrap_or_default();
     Action::KeepDirectory { node, name, claim }
+}
+
+/// Removes the copies that moves have left of a deleted volume whose data must be gone at once. A
+/// node that is down deletes its copy when the day is over.
+pub(super) fn removal_of_left_copies(cluster: &Cluster, volume: &PersistentVolume) -> Vec<Step> {
+    if may_keep(cluster, volume) {
+        return Vec::new();
+    }
+
+    let is_up = |copy: &Move| {
+        let node = cluster.nodes.get(&Key::cluster(&copy.node));
+        let conditions = node.and_then(|node| node.status.as_ref()?.conditions.as_ref());
+        let mut conditions = conditions.into_iter().flatten();
+        conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+    };
+    let copies = left_copies(volume).into_iter().filter(is_up);
+    let remove = |Move { node, directory }| Action::RemoveDirectory {
+        node,
+        name: directory,
+    };
+    copies.map(remove).map(Step::from).collect()
+}
+
+fn may_keep(cluster: &Cluster, volume: &PersistentVolume) -> bool {
+    let class = cluster
+        .storage_classes
+        .get(&Key::cluster(volumes::class_name(volume)));
+    !forbids_keeping(&volume.metadata)
+        && !class.is_some_and(|class| forbids_keeping(&class.metadata))
 }
 
 /// Gives a bound volume that an undo has brought back its reclaim policy again. The undo creates

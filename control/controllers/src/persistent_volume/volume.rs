@@ -260,6 +260,7 @@ fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Pl
             outcome_events: Some(outcome_events),
         }]);
     }
+    plan.then(local::removal_of_left_copies(cluster, volume));
 
     if volume.has_finalizer(DELETION_FINALIZER) {
         plan.then([set_finalizer(volume, false)]);

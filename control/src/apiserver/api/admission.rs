@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use kontiki_auth::admission::claim_access::ClaimAccess;
+use kontiki_auth::admission::volume_move::VolumeMove;
 use kontiki_auth::admission::{OPTIONAL_PLUGINS, PLUGINS};
 use kontiki_auth::authentication::token::Issuer;
 use kontiki_auth::authentication::{token_request, user};
@@ -115,7 +116,8 @@ impl Admission {
         // Before validation: who may not make a change is told so, even if it is invalid too.
         let verb = if options.is_patch { "patch" } else { "update" };
         let check = &mut |plugin: &dyn Plugin| plugin.validate(write, object, self);
-        self.run_plugins(&[&ClaimAccess { verb }], check).await?;
+        self.run_plugins(&[&ClaimAccess { verb }, &VolumeMove], check)
+            .await?;
         Ok(is_rewritten)
     }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kontiki_rules::local_volumes::MOVE;
+use kontiki_rules::local_volumes::{self, MOVE};
 use kontiki_rules::names;
 use kontiki_rules::quantity::{self, Quantity};
 use kontiki_schema::status::FieldError;
@@ -224,15 +224,11 @@ impl Strategy for PersistentVolume {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let is_moving = kontiki_schema::typed::metadata(old)
-            .annotations()
-            .contains_key(MOVE);
+        let may_switch = may_switch(new, old);
         let new = core_v1::PersistentVolume::of(new).spec();
         let old = core_v1::PersistentVolume::of(old).spec();
         let mut errors = Vec::new();
 
-        // The move of a local volume ends with one write, so that a failure leaves one copy in use.
-        let may_switch = is_moving && old.local().is_present() && new.local().is_present();
         let source = |spec: core_v1::PersistentVolumeSpec<'_>| {
             let mut source = spec.json().clone();
             for field in COMMON_FIELDS {
@@ -352,6 +348,15 @@ impl Strategy for PersistentVolume {
             or_unset(volume.spec().volume_mode()),
         ]
     }
+}
+
+/// Whether the update ends the move of a local volume, which changes its path and its affinity.
+fn may_switch(new: &Value, old: &Value) -> bool {
+    let path = core_v1::PersistentVolume::of(new).spec().local().path();
+    let annotations = kontiki_schema::typed::metadata(old).annotations();
+
+    annotations.contains_key(MOVE)
+        && serde_json::from_value(old.clone()).is_ok_and(|it| local_volumes::may_switch(&it, path))
 }
 
 /// The `old` node affinity, with the successors of beta labels wherever `new` has them.

@@ -85,6 +85,19 @@ impl HttpServer {
             return self.copy_volume(&body).boxed().await;
         }
 
+        if method == Method::POST && path == "volumes/adopt" {
+            let _seat = self.inner.seats.take(user, attributes).await?;
+            self.inner.gate.authorize(user, attributes).await?;
+            return self.adopt_copy(&body).boxed().await;
+        }
+
+        if method == Method::POST && path == "volumes/references" {
+            let refusal = || ApiError::new(403, "Forbidden", "only a node may ask for this");
+            let node = node_name(user).ok_or_else(refusal)?;
+            let _seat = self.inner.seats.take(user, attributes).await?;
+            return self.volume_references(node, &body).boxed().await;
+        }
+
         self.serve_machine(request, &body).await
     }
 

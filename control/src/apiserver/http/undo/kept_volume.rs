@@ -84,7 +84,7 @@ impl Undoing<'_> {
         };
         let has_data = ask
             .await
-            .map_err(|error: ApiError| unavailable(&volume.name_any(), &error.message))?;
+            .map_err(|error| unavailable(&volume.name_any(), error))?;
         Ok(has_data.then_some(location))
     }
 
@@ -107,7 +107,7 @@ impl Undoing<'_> {
         };
         restore
             .await
-            .map_err(|error| unavailable(&at.directory, &error.message))
+            .map_err(|error| unavailable(&at.directory, error))
     }
 
     /// The volume `name`, once the controller has done with it what the deletion of the claim `uid`
@@ -135,7 +135,7 @@ impl Undoing<'_> {
         };
 
         let settled = tokio::time::timeout(limits::VOLUME_DELETION_WAIT, wait).await;
-        settled.map_err(|_| unavailable(name, "it is still being deleted"))?
+        settled.map_err(|_| not_yet(name, "it is still being deleted"))?
     }
 
     /// As it was last deleted: after an earlier deletion, it may have served another claim.
@@ -184,7 +184,16 @@ fn reserved_anew(mut volume: PersistentVolume) -> PersistentVolume {
     volume
 }
 
-fn unavailable(volume: &str, why: &str) -> ApiError {
+/// A node that refuses has found a conflict, which no waiting resolves.
+fn unavailable(volume: &str, error: ApiError) -> ApiError {
+    if error.code == StatusCode::UNPROCESSABLE_ENTITY.as_u16() {
+        let message = format!("cannot bring back the volume {volume}: {}", error.message);
+        return ApiError::new(409, "", message);
+    }
+    not_yet(volume, &error.message)
+}
+
+fn not_yet(volume: &str, why: &str) -> ApiError {
     let message = format!(
         "cannot bring back the volume {volume} yet: {why}. Try again once its node runs, or delete \
          the Node to go on without the data"
