@@ -52,17 +52,17 @@ use crate::node::eviction::driver::Evictor;
 use crate::node::lease::NodeLease;
 use crate::node::reporter::{NetworkReports, NodeReporter};
 use crate::node::usage::driver::UsageMonitor;
+use crate::node::volume_keeper::VolumeKeeper;
 use crate::node::{holder, reporter, volume_sizes};
 use crate::pod::driver::api::KubeApi;
 use crate::pod::driver::context::Context;
 use crate::pod::driver::pod_table::PodTable;
-use crate::pod::driver::{pods, start, static_pods};
+use crate::pod::driver::{pods, start, static_pods, volumes};
 use crate::pod::machine::{Restored, RestoredContainer, RestoredState};
 use crate::runtime::{ContainerState, RecoveredPod, Runtime, RuntimeConfig, RuntimeError};
 use crate::spec::name_resolution::NodeNames;
 use crate::supervision::essential;
 use crate::volume::csi::Csi;
-use crate::volume::local::LocalVolumes;
 use crate::volume::{csi, kubelet_dir, nfs};
 
 /// Runs the agent until `shutdown`; pods keep running unless the whole machine shuts down. Fails
@@ -141,6 +141,9 @@ async fn recover(runtime: &Runtime, files: Files) -> Result<HashMap<String, Rest
     // Listed first, so that the shims know every one that is in use.
     let mut orphans = files.writable_layers();
     let pods = runtime.recover().await?;
+    for pod in pods.iter().filter(|pod| !pod.lost) {
+        volumes::note_running(&pod.plan.pod_uid);
+    }
     orphans.retain(|id| {
         pods.iter()
             .flat_map(|pod| &pod.containers)
@@ -250,6 +253,12 @@ impl Agent {
             pod_table.clone(),
         );
         let usage = Arc::new(usage);
+        let volume_keeper = Arc::new(VolumeKeeper::new(
+            config.clone(),
+            self.client.clone(),
+            recorder.clone(),
+            pod_table.clone(),
+        ));
         let server = KubeletApi::bind(
             config.listen,
             access,
@@ -259,6 +268,7 @@ impl Agent {
             usage.clone(),
         )
         .await?
+        .with_volumes(volume_keeper.clone())
         .with_upgrades(config.upgrade_handler.clone());
 
         let network = NetworkReports::default();
@@ -280,6 +290,7 @@ impl Agent {
             images: self.images.clone(),
             usage: usage.clone(),
             pod_table: pod_table.clone(),
+            volume_keeper: volume_keeper.clone(),
             recorder: recorder.clone(),
             orders,
             pressures,
@@ -347,7 +358,7 @@ impl Agent {
                 Box::pin(reporting),
                 reporter.keep_probing_disk(),
                 evictor.run(),
-                LocalVolumes::of(&context.files).keep_sweeping(),
+                Box::pin(volume_keeper.keep_sweeping()),
                 Box::pin(volume_sizes::follow(&self.client, &context, &recorder)),
                 Box::pin(context.csi.follow_drivers(&recorder, &self.devices)),
                 Box::pin(self.devices.serve()),

@@ -17,6 +17,7 @@ mod log_links;
 pub(crate) mod machine;
 pub mod removal;
 pub(crate) mod start_records;
+pub(crate) mod walk;
 
 use std::any::Any;
 use std::io;

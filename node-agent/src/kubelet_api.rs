@@ -114,7 +114,6 @@ impl KubeletApi {
             )
             .route("/portForward/{namespace}/{pod}", any(streams::port_forward))
             .route("/connect/{namespace}/{pod}/{port}", get(streams::connect))
-            .merge(volumes::routes())
             .with_state(Served {
                 pod_table,
                 files,

@@ -183,16 +183,18 @@ pub(crate) const VOLUME_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) const VOLUME_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// After walking local volumes, the agent uses the results for this many times as long.
 pub(crate) const VOLUME_MEASURING_PAUSE: u32 = 100;
-/// How long the directory of a deleted local volume is kept for an undo.
-pub(crate) const DELETED_VOLUME_KEPT: Duration = Duration::from_secs(24 * 3600);
 /// Interval between checks for kept volumes that have to go.
 pub(crate) const VOLUME_SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// Below this share of free space on a disk that has only volumes, kept ones are deleted.
 pub(crate) const VOLUME_DISK_FREE_PERCENT_MIN: u64 = 10;
-/// How long a list of volumes waits for the sizes of kept ones. Then it goes without.
-pub(crate) const KEPT_MEASURING_WAIT: Duration = Duration::from_millis(500);
-/// More than the names of a namespace and a claim.
-pub(crate) const CLAIM_NOTE_BYTES_MAX: u64 = 512;
+/// How long a request waits for the sizes of volumes. Then it goes without.
+pub(crate) const VOLUME_MEASURING_WAIT: Duration = Duration::from_millis(500);
+/// How long the size of a volume in use is good. Clients that wait for it ask more often.
+pub(crate) const VOLUME_SIZE_KEPT: Duration = Duration::from_secs(2);
+/// How long an API server gets to say who names the node's volumes. Then nothing is changed.
+pub(crate) const VOLUME_REFERENCES_TIMEOUT: Duration = Duration::from_secs(5);
+/// More than the note of a volume's claim, or its record.
+pub(crate) const VOLUME_NOTE_BYTES_MAX: u64 = 1024;
 /// Directories in directories of a volume that moves. A deeper one fails the move.
 pub(crate) const MOVED_DEPTH_MAX: usize = 256;
 /// The piece in which a volume is read and sent. A multiple of the block size.

@@ -7,4 +7,5 @@ pub(crate) mod holder;
 pub(crate) mod lease;
 pub(crate) mod reporter;
 pub(crate) mod usage;
+pub(crate) mod volume_keeper;
 pub(crate) mod volume_sizes;

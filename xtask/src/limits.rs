@@ -14,9 +14,10 @@ use crate::process::{Failure, output, read, workspace, write};
 const TEMPLATE: &str = "xtask/limits.md.in";
 const PAGE: &str = "docs/reference/limits.md";
 /// Git pathspecs. Many limits of kinds stand beside their rule, and not in a `limits.rs`.
-const SOURCES: [&str; 4] = [
+const SOURCES: [&str; 5] = [
     "*/limits.rs",
     "common/encodings/src/yaml.rs",
+    "common/kube-rules/src/local_volumes/copy.rs",
     "control/kinds/src/catalog/*.rs",
     ":!*/tests/*",
 ];

@@ -2,12 +2,8 @@
 //!
 //! Whatever reads a volume's files is a POST, so the right to `get` a node's proxy is not enough.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and links")]
-
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{self, BufReader, BufWriter};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,42 +14,38 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use bytes::Bytes;
-use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::jiff::Timestamp;
-use kontiki_rules::local_volumes::{CopyProgress, Kept, StoredVolume};
-use parking_lot::Mutex;
+use kontiki_rules::local_volumes::{
+    Contents, CopyProgress, Form, Inventory, Kept, Refusal, StoredVolume, VolumeCopy,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 use tokio_util::sync::CancellationToken;
 
-use super::Served;
-use crate::io::files::Files;
+use super::KubeletApi;
 use crate::io::spawn_blocking;
-use crate::limits::{
-    KEPT_MEASURING_WAIT, VOLUME_CHUNK_BYTES, VOLUME_COPY_SILENCE_MAX, VOLUME_PROGRESS_INTERVAL,
-};
-use crate::node::eviction::disk_usage;
-use crate::pod::driver::volumes::pods_linking;
-use crate::volume::local::{self, LocalVolumes};
+use crate::limits::{VOLUME_CHUNK_BYTES, VOLUME_COPY_SILENCE_MAX, VOLUME_PROGRESS_INTERVAL};
+use crate::node::volume_keeper::{KeeperError, VolumeKeeper};
+use crate::volume::local::LocalError;
 
-/// The sizes of kept volumes, which never change. A size is `None` while it is being measured.
-static KEPT_BYTES: Mutex<BTreeMap<PathBuf, Option<u64>>> = Mutex::new(BTreeMap::new());
+type Keeper = State<Arc<VolumeKeeper>>;
+type Answer<T> = Result<T, KeeperError>;
 
-type Answer<T> = Result<T, Failure>;
-
-/// Why a request has failed. The kind of the error decides the status code.
-struct Failure(io::Error);
-
-impl IntoResponse for Failure {
+impl IntoResponse for KeeperError {
     fn into_response(self) -> Response {
-        let code = match self.0.kind() {
-            io::ErrorKind::NotFound => StatusCode::NOT_FOUND,
-            io::ErrorKind::ResourceBusy => StatusCode::CONFLICT,
-            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        let code = match &self {
+            // Commands then fall back to the routes of release 0.5.0.
+            Self::OlderServer => StatusCode::NOT_FOUND,
+            Self::Local(LocalError::Refused(Refusal::Missing(_))) => StatusCode::NOT_FOUND,
+            Self::Local(LocalError::Refused(_)) => StatusCode::UNPROCESSABLE_ENTITY,
+            // Commands repeat the request, because the pod is about to go.
+            Self::Busy(_) => StatusCode::CONFLICT,
+            Self::Local(LocalError::Disk(_) | LocalError::Io(_)) | Self::Api(_) => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
         };
-        (code, self.0.to_string()).into_response()
+        (code, self.to_string()).into_response()
     }
 }
 
@@ -72,114 +64,107 @@ struct Arrival {
     limit: Option<u64>,
 }
 
-pub(super) fn routes() -> Router<Served> {
-    Router::new()
-        .route("/volumes", get(list))
-        .route("/volumes/{name}", get(find).delete(delete))
-        .route("/volumes/{name}/restore", post(restore))
-        .route("/volumes/{name}/export", post(export))
-        .route("/volumes/{name}/import", post(import))
+/// The query of an adoption.
+#[derive(Deserialize)]
+struct Adoption {
+    /// The name that the copy gets.
+    name: String,
 }
 
-impl Served {
-    /// Runs `work` on the blocking pool.
-    async fn with_volumes<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(LocalVolumes) -> io::Result<T> + Send + 'static,
-    ) -> Answer<T> {
-        let volumes = LocalVolumes::of(&self.files);
-        let result = spawn_blocking(move || work(volumes)).await;
-        result.map_err(io::Error::other).flatten().map_err(Failure)
+/// The query of a dismissal.
+#[derive(Deserialize)]
+struct Dismissal {
+    /// The directory that the volume now is.
+    successor: String,
+    keep: bool,
+}
+
+impl KubeletApi {
+    pub(crate) fn with_volumes(mut self, keeper: Arc<VolumeKeeper>) -> Self {
+        let routes = Router::new()
+            .route("/volume-inventory", get(inventory))
+            .route("/volumes", get(list))
+            .route("/volumes/{name}", get(find).delete(delete))
+            .route("/volumes/{name}/size", get(size))
+            .route("/volumes/{name}/restore", post(restore))
+            .route("/volumes/{name}/adopt", post(adopt))
+            .route("/volumes/{name}/dismiss", axum::routing::delete(dismiss))
+            .route("/volumes/{name}/export", post(export))
+            .route("/volumes/{name}/import", post(import));
+        self.router = self.router.merge(routes.with_state(keeper));
+        self
     }
 }
 
-fn success() -> Json<Value> {
+fn success(_: ()) -> Json<Value> {
     Json(json!({"kind": "Status", "apiVersion": "v1", "status": "Success"}))
 }
 
-async fn list(State(served): State<Served>) -> Answer<Json<Vec<StoredVolume>>> {
-    // After the timeout, large volumes are still measured, for the next request.
-    let _ = tokio::time::timeout(KEPT_MEASURING_WAIT, served.with_volumes(measure_kept)).await;
-
-    served.with_volumes(stored_volumes).await.map(Json)
+async fn inventory(State(keeper): Keeper) -> Answer<Json<Inventory>> {
+    keeper.inventory().await.map(Json)
 }
 
-/// Lists the volumes that are in use or kept.
-fn stored_volumes(volumes: LocalVolumes) -> io::Result<Vec<StoredVolume>> {
-    let mut stored = Vec::new();
-    for entry in volumes.list()? {
-        let kept = entry.kept_until().map(|until| {
-            let path = volumes.dir.join(entry.file_name());
-            let bytes = KEPT_BYTES.lock().get(&path).copied().flatten();
-            Kept { until, bytes }
-        });
-        if kept.is_some() || entry.state == local::State::InUse {
-            stored.push(StoredVolume {
-                claim: volumes.claim_of(&entry.volume),
-                directory: entry.volume,
-                kept,
-            });
-        }
-    }
-    Ok(stored)
+/// Lists the plain and the kept directories, for the commands of release 0.5.0.
+async fn list(State(keeper): Keeper) -> Answer<Json<Vec<StoredVolume>>> {
+    let mut copies = keeper.list().await?.copies;
+    copies.retain(|copy| matches!(copy.form, Form::Plain | Form::Kept(_)));
+    keeper.measure_kept(&copies).await;
+
+    let stored = |copy: VolumeCopy| StoredVolume {
+        kept: copy.kept_until().map(|until| Kept {
+            until,
+            bytes: keeper.known_size(&copy).map(|size| size.bytes),
+        }),
+        directory: copy.name,
+        claim: copy.claim,
+    };
+    Ok(Json(copies.into_iter().map(stored).collect()))
 }
 
-/// Measures the kept volumes that no earlier request has begun to measure.
-fn measure_kept(volumes: LocalVolumes) -> io::Result<()> {
-    KEPT_BYTES.lock().retain(|path, _| path.exists());
-
-    let entries = volumes.list()?;
-    for entry in entries.iter().filter(|entry| entry.kept_until().is_some()) {
-        let name = entry.file_name();
-        let path = volumes.dir.join(&name);
-        let mut known = KEPT_BYTES.lock();
-        if known.contains_key(&path) {
-            continue;
-        }
-        known.insert(path.clone(), None);
-        drop(known);
-
-        let used = disk_usage::measure(&volumes.dir, name.as_ref());
-        let bytes = used.ok().map(|used| used.bytes);
-        KEPT_BYTES.lock().insert(path, bytes);
-    }
-    Ok(())
+async fn size(State(keeper): Keeper, Path(name): Path<String>) -> Answer<Json<Option<Contents>>> {
+    keeper.size(&name).await.map(Json)
 }
 
-async fn find(State(served): State<Served>, Path(name): Path<String>) -> Answer<Json<Value>> {
-    let find = move |volumes: LocalVolumes| volumes.find(&name);
-    served.with_volumes(find).await?;
-    Ok(success())
+async fn find(State(keeper): Keeper, Path(name): Path<String>) -> Answer<Json<Value>> {
+    keeper.find(name).await.map(success)
 }
 
 async fn delete(
-    State(served): State<Served>,
+    State(keeper): Keeper,
     Path(name): Path<String>,
     Query(Deletion { keep }): Query<Deletion>,
 ) -> Answer<Json<Value>> {
-    let delete = move |volumes: LocalVolumes| match keep {
-        Some(claim) => volumes.keep(&name, &claim, Timestamp::now()),
-        None => volumes.remove(&name),
-    };
-    served.with_volumes(delete).await?;
-    Ok(success())
+    keeper.delete(name, keep).await.map(success)
 }
 
-async fn restore(State(served): State<Served>, Path(name): Path<String>) -> Answer<Json<Value>> {
-    let restore = move |volumes: LocalVolumes| volumes.restore(&name);
-    served.with_volumes(restore).await?;
-    Ok(success())
+async fn restore(State(keeper): Keeper, Path(name): Path<String>) -> Answer<Json<Value>> {
+    keeper.undelete(name).await.map(success)
+}
+
+async fn adopt(
+    State(keeper): Keeper,
+    Path(file_name): Path<String>,
+    Query(Adoption { name }): Query<Adoption>,
+) -> Answer<Json<Value>> {
+    keeper.adopt(file_name, name).await.map(success)
+}
+
+async fn dismiss(
+    State(keeper): Keeper,
+    Path(file_name): Path<String>,
+    Query(Dismissal { successor, keep }): Query<Dismissal>,
+) -> Answer<Json<Value>> {
+    keeper
+        .dismiss(file_name, successor, keep)
+        .await
+        .map(success)
 }
 
 /// Streams a volume that no pod uses.
-async fn export(State(served): State<Served>, Path(name): Path<String>) -> Answer<Body> {
-    let volumes = LocalVolumes::of(&served.files);
-    let files = served.files.clone();
-    let pods = served.pod_table.all();
-    let path = volumes.dir.join(&name);
-    let check = move |_| check_unused(&files, &pods, &path);
-    served.with_volumes(check).await?;
+async fn export(State(keeper): Keeper, Path(name): Path<String>) -> Answer<Body> {
+    keeper.prepare_export(name.clone()).await?;
 
+    let volumes = keeper.volumes.clone();
     let (reader, writer) = tokio::io::duplex(VOLUME_CHUNK_BYTES);
     let mut out = BufWriter::with_capacity(VOLUME_CHUNK_BYTES, SyncIoBridge::new(writer));
     // The export fails only once the receiver has gone.
@@ -190,30 +175,10 @@ async fn export(State(served): State<Served>, Path(name): Path<String>) -> Answe
     )))
 }
 
-/// Fails if a pod that has not ended has the volume at `path`. A pod that was deleted by force may
-/// still be running, so the pods' directories count, and not only the API's `pods`.
-fn check_unused(files: &Files, pods: &[Pod], path: &std::path::Path) -> io::Result<()> {
-    let has_ended = |uid: &String| {
-        let pod = pods
-            .iter()
-            .find(|pod| pod.metadata.uid.as_ref() == Some(uid));
-        let phase = pod.and_then(|pod| pod.status.as_ref()?.phase.as_deref());
-        matches!(phase, Some("Succeeded" | "Failed"))
-    };
-
-    match pods_linking(files, path).iter().find(|uid| !has_ended(uid)) {
-        Some(uid) => Err(io::Error::new(
-            io::ErrorKind::ResourceBusy,
-            format!("the pod {uid} still uses the volume"),
-        )),
-        None => Ok(()),
-    }
-}
-
 /// Creates a volume from the request's body. Answers at once, with lines of [`CopyProgress`],
 /// because a copy outlasts any timeout for a response.
 async fn import(
-    State(served): State<Served>,
+    State(keeper): Keeper,
     Path(name): Path<String>,
     Query(Arrival { claim, limit }): Query<Arrival>,
     body: Body,
@@ -225,7 +190,7 @@ async fn import(
     // The response holds the guard, so a client that has gone gets no volume.
     let abandoned = CancellationToken::new();
     let waiting = abandoned.clone().drop_guard();
-    let volumes = LocalVolumes::of(&served.files);
+    let volumes = keeper.volumes.clone();
     let mut importing = spawn_blocking(move || {
         let mut input = BufReader::with_capacity(VOLUME_CHUNK_BYTES, input);
         let imported = volumes.import(&name, limit, &mut input, &|| !abandoned.is_cancelled());

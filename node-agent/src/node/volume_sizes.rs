@@ -147,7 +147,8 @@ impl Watched {
             .get(name.ok_or(ClaimError::Unbound)?)
             .await?;
         // The claim may have been replaced by one with the same name.
-        if !matches!(claim::source(&claim, &volume)?, claim::Source::Local { path, .. } if path == self.path)
+        let is_same = |path: &Path| path.file_name() == self.path.file_name();
+        if !matches!(claim::source(&claim, &volume)?, claim::Source::Local { path, .. } if is_same(&path))
         {
             return Ok(false);
         }

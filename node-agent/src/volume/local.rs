@@ -1,115 +1,67 @@
 //! The directories of the built-in provisioner's volumes, including deleted and arriving volumes.
 //!
-//! A directory's name tells its [`State`], so each change is one rename: it needs no free space, a
-//! power loss leaves the old state or the new state, and of two racing changes only one succeeds.
-//! [`export`] and [`import`] copy a volume between nodes, in the format of [`stream`].
+//! This module reads them into a [`Survey`], and applies the [`Change`]s that follow from it. It
+//! decides nothing. Each change is durable before the next, and a power loss leaves the old state or
+//! the new state. [`export`] and [`import`] copy a volume between nodes, in the format of [`stream`].
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk and the clock")]
 
+mod disk_identity;
 mod export;
+mod former;
 mod import;
 mod stream;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::jiff::Timestamp;
+use kontiki_data_dir::durable;
+use kontiki_data_dir::identity::ClusterIdentity;
+use kontiki_rules::local_volumes::{
+    Change, Form, Place, Record, Reference, Refusal, Survey, VolumeCopy,
+};
 use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, Mode, RenameFlags, flock};
 
-use super::quota;
-use crate::io::directory::{Directory, component};
+pub(crate) use self::disk_identity::DiskError;
+use super::{disk, quota};
+use crate::io::directory::Directory;
 use crate::io::files::Files;
-use crate::io::spawn_blocking;
-use crate::limits::{
-    CLAIM_NOTE_BYTES_MAX, DELETED_VOLUME_KEPT, VOLUME_DISK_FREE_PERCENT_MIN, VOLUME_SWEEP_INTERVAL,
-};
+use crate::limits::VOLUME_NOTE_BYTES_MAX;
 
 /// Ends the name of the file that tells people which claim a volume belongs to.
 const CLAIM_NOTE: &str = ".claim";
+/// Ends the name of the file with a [`Record`].
+const RECORD: &str = ".record";
 
 /// Two removals of one tree would fail each other.
 static REMOVING: Mutex<()> = Mutex::new(());
 
-/// Where a volume is in its life. [`LocalVolumes::list`] sorts by this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum State {
-    InUse,
-    /// The volume was deleted at this time, and an undo can still bring it back.
-    Kept(Timestamp),
-    /// The volume is a copy that is not verified yet. Its writer holds a lock on the directory.
-    Arriving,
-    /// The volume may be incomplete, so it is never brought back.
-    Removing,
-}
-
-/// The directory of a volume.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
-    /// The directory's name while it is in use.
-    pub volume: String,
-    pub state: State,
-}
-
-impl Entry {
-    /// Reads a directory's name. Returns `None` for a name that the agent does not give.
-    fn parse(name: &str) -> Option<Self> {
-        let (volume, state) = match name.split_once('.') {
-            None => (name, State::InUse),
-            Some((volume, "arriving")) => (volume, State::Arriving),
-            Some((volume, "removing")) => (volume, State::Removing),
-            Some((volume, suffix)) => {
-                let seconds = suffix.strip_prefix("kept-")?.parse().ok()?;
-                (volume, State::Kept(Timestamp::from_second(seconds).ok()?))
-            }
-        };
-        let is_own = volume.starts_with("pvc-") && component(volume.as_ref()).is_ok();
-        is_own.then(|| Self {
-            volume: volume.to_owned(),
-            state,
-        })
-    }
-
-    fn in_use(volume: &str) -> io::Result<Self> {
-        let entry = Self::parse(volume).filter(|entry| entry.state == State::InUse);
-        let invalid = || format!("{volume:?} is not the name of a local volume");
-        entry.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, invalid()))
-    }
-
-    fn with(&self, state: State) -> Self {
-        Self {
-            state,
-            ..self.clone()
-        }
-    }
-
-    pub(crate) fn file_name(&self) -> String {
-        let volume = &self.volume;
-        match self.state {
-            State::InUse => volume.clone(),
-            State::Kept(since) => format!("{volume}.kept-{}", since.as_second()),
-            State::Arriving => format!("{volume}.arriving"),
-            State::Removing => format!("{volume}.removing"),
-        }
-    }
-
-    /// Returns when a kept volume is deleted for good, or `None` in any other state.
-    pub(crate) fn kept_until(&self) -> Option<Timestamp> {
-        let State::Kept(since) = self.state else {
-            return None;
-        };
-        let until = since.checked_add(DELETED_VOLUME_KEPT);
-        Some(until.unwrap_or(Timestamp::MAX))
-    }
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LocalError {
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
 }
 
 /// The agent's directory of volumes. All methods block.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalVolumes {
     pub dir: PathBuf,
+}
+
+/// The first half of a [`Survey`], which is read before the API.
+pub(crate) struct Listing {
+    pub copies: Vec<VolumeCopy>,
+    former_dirs: Vec<PathBuf>,
 }
 
 impl LocalVolumes {
@@ -119,110 +71,166 @@ impl LocalVolumes {
         }
     }
 
-    /// Lists the volumes in all states. Of the kept volumes, the oldest comes first.
-    pub(crate) fn list(&self) -> io::Result<Vec<Entry>> {
-        let names = Directory::open(&self.dir)?.names()?;
-        let mut entries: Vec<Entry> = names
-            .iter()
-            .filter_map(|name| Entry::parse(name.to_str()?))
-            .collect();
-        entries.sort_by_key(|entry| entry.state);
-        Ok(entries)
+    /// Lists the copies in all forms. Fails on another disk, where everything would seem deleted.
+    pub(crate) fn list(&self) -> Result<Listing, DiskError> {
+        self.list_matching(|_| true)
     }
 
-    /// Finds the volume if it is in use, and otherwise the copy that was kept last.
-    pub(crate) fn find(&self, volume: &str) -> io::Result<Entry> {
-        let mut entries = self.list()?;
-        entries.retain(|entry| {
-            entry.volume == volume && matches!(entry.state, State::InUse | State::Kept(_))
-        });
-        let found = entries
-            .into_iter()
-            .max_by_key(|entry| (entry.state == State::InUse, entry.state));
-        found.ok_or_else(|| {
-            io::Error::new(
-                io::ErrorKind::NotFound,
-                format!("there is no volume {volume}"),
-            )
+    fn list_matching(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Listing, DiskError> {
+        let mut copies = self.directories()?;
+        let former_dirs = disk_identity::check(&self.dir, !copies.is_empty())?;
+
+        copies.retain(|copy| is_wanted(&copy.name));
+        for copy in &mut copies {
+            let record = self.note(&copy.name, RECORD);
+            copy.record = record.and_then(|text| serde_json::from_str(&text).ok());
+            copy.claim = self.note(&copy.name, CLAIM_NOTE);
+        }
+        Ok(Listing {
+            copies,
+            former_dirs,
         })
     }
 
-    /// Notes the claim for `kontiki status` and `kontiki reset`. Nothing depends on the note, so a
-    /// failure is only logged.
-    pub(crate) fn note_claim(&self, volume: &str, claim: &str) {
-        if Entry::in_use(volume).is_err() || self.claim_of(volume).as_deref() == Some(claim) {
-            return;
-        }
-        let name = format!("{volume}{CLAIM_NOTE}");
-        let written = Directory::open(&self.dir)
-            .and_then(|dir| dir.write_file(name.as_ref(), claim.as_bytes(), 0o600));
-        if let Err(error) = written {
-            tracing::debug!(volume, %error, "cannot note the claim of a volume");
-        }
+    fn directories(&self) -> io::Result<Vec<VolumeCopy>> {
+        let mut names = Directory::open(&self.dir)?.names()?;
+        names.sort();
+        let copies = names.iter().filter_map(|name| name.to_str());
+        Ok(copies.filter_map(VolumeCopy::parse).collect())
     }
 
-    /// Reads what [`Self::note_claim`] has noted.
-    pub(crate) fn claim_of(&self, volume: &str) -> Option<String> {
-        let file = Directory::open(&self.dir)
-            .ok()?
-            .open_file(format!("{volume}{CLAIM_NOTE}"))
-            .ok()?;
-        io::read_to_string(file.take(CLAIM_NOTE_BYTES_MAX))
-            .ok()
-            .filter(|claim| !claim.is_empty())
+    /// Completes a listing with what the API has said since. `is_mounted` tells whether a pod may be
+    /// running with a path.
+    pub(crate) fn survey(
+        &self,
+        listing: Listing,
+        references: Vec<Reference>,
+        is_mounted: &dyn Fn(&Path) -> bool,
+    ) -> io::Result<Survey> {
+        let here = references.iter().filter(|it| it.is_here && it.is_managed);
+        let mut paths: BTreeSet<PathBuf> = here.clone().map(|it| it.path.clone().into()).collect();
+        let listed = listing.copies.iter().map(|copy| copy.name.as_str());
+        for name in here.map(Reference::directory).chain(listed) {
+            paths.extend(listing.former_dirs.iter().map(|dir| dir.join(name)));
+        }
+
+        let mut found = Vec::new();
+        for path in paths.iter().filter(|it| it.parent() != Some(&self.dir)) {
+            let name = path.file_name().unwrap_or_default();
+            let former = former::compare(path, &self.dir.join(name), is_mounted)?;
+            found.extend(former.map(|former| (name.to_string_lossy().into_owned(), former)));
+        }
+        // Of several with one name, the map keeps the last, which is the newest.
+        found.sort_by_key(|(_, former)| former.age);
+
+        Ok(Survey {
+            copies: listing.copies,
+            former: found.into_iter().collect(),
+            references,
+            epoch: self.epoch()?,
+        })
     }
 
-    /// Sets a deleted volume aside. Succeeds if the volume does not exist. A directory that the
-    /// provisioner has not named cannot be kept, and is deleted.
-    pub(crate) fn keep(&self, volume: &str, claim: &str, now: Timestamp) -> io::Result<()> {
-        let Ok(entry) = Entry::in_use(volume) else {
-            return self.remove(volume);
-        };
+    /// The client records a new epoch before it returns the response that has it.
+    pub(crate) fn epoch(&self) -> io::Result<u64> {
+        let identity = ClusterIdentity::read(self.dir.parent().unwrap_or(&self.dir))?;
+        Ok(identity.map_or(0, |identity| identity.epoch))
+    }
 
-        match self.rename(&entry, State::Kept(now)) {
-            Ok(()) => self.note_claim(volume, claim),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            // The deletion is probably meant to free space.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => self.remove(volume)?,
-            Err(error) => return Err(error),
+    /// Returns the directory that a pod gets for the volume.
+    pub(crate) fn open(
+        &self,
+        volume: &Reference,
+        is_new: bool,
+        is_mounted: &dyn Fn(&Path) -> bool,
+    ) -> Result<PathBuf, LocalError> {
+        let name = volume.directory();
+        let listing = self.list_matching(|listed| listed == name)?;
+        let survey = self.survey(listing, vec![volume.clone()], is_mounted)?;
+
+        match survey.open(name, is_new)? {
+            Place::Former(path) => return Ok(path.into()),
+            Place::Own(changes) => self.apply(&changes)?,
+        }
+        if is_new {
+            disk_identity::check(&self.dir, true)?;
+        }
+        if let Some(claim) = &volume.claim {
+            self.note_claim(name, claim);
+        }
+        Ok(self.dir.join(name))
+    }
+
+    /// Applies the changes up to the first that fails. [`Self::purge`] completes the removals.
+    pub(crate) fn apply(&self, changes: &[Change]) -> io::Result<()> {
+        changes.iter().try_for_each(|change| match change {
+            Change::Create(copy) => {
+                disk::make_persistent(&self.dir.join(&copy.name), &self.dir, true)
+            }
+            Change::Record(name, record) => self.record(name, record.as_ref()),
+            Change::Rename { from, to } => {
+                if let Some(claim) = from.claim.as_ref().filter(|_| from.name != to.name) {
+                    self.note_claim(&to.name, claim);
+                }
+                self.rename(from, to)?;
+                self.forget(&from.name)
+            }
+            Change::Remove(copy) => self.condemn(copy),
+            Change::Retire(path) => {
+                // A disk that is being replaced may have become read-only.
+                if let Err(error) = retire(path.as_ref()) {
+                    tracing::warn!(path, %error, "cannot set a stale copy of a volume aside");
+                }
+                Ok(())
+            }
+        })
+    }
+
+    fn record(&self, name: &str, record: Option<&Record>) -> io::Result<()> {
+        let file = format!("{name}{RECORD}");
+        let dir = Directory::open(&self.dir)?;
+        dir.remove(file.as_ref())?;
+        rustix::fs::fsync(&dir)?;
+
+        // A move or a deletion is often meant to free a full disk.
+        if let Some(record) = record
+            && let Err(error) = durable::write(&self.dir.join(file), &serde_json::to_vec(record)?)
+        {
+            tracing::warn!(volume = name, %error, "cannot write the record of a volume");
         }
         Ok(())
     }
 
-    /// Puts a kept volume into use again. Succeeds if it already is.
-    pub(crate) fn restore(&self, volume: &str) -> io::Result<()> {
-        let entry = self.find(volume)?;
-        if entry.state == State::InUse {
+    /// Notes the claim for people. Nothing depends on the note, so a failure is only logged.
+    pub(crate) fn note_claim(&self, name: &str, claim: &str) {
+        if VolumeCopy::plain(name).is_none()
+            || self.note(name, CLAIM_NOTE).as_deref() == Some(claim)
+        {
+            return;
+        }
+        let file = format!("{name}{CLAIM_NOTE}");
+        let written = Directory::open(&self.dir)
+            .and_then(|dir| dir.write_file(file.as_ref(), claim.as_bytes(), 0o600));
+        if let Err(error) = written {
+            tracing::debug!(volume = name, %error, "cannot note the claim of a volume");
+        }
+    }
+
+    fn note(&self, name: &str, suffix: &str) -> Option<String> {
+        let dir = Directory::open(&self.dir).ok()?;
+        let file = dir.open_file(format!("{name}{suffix}")).ok()?;
+        let text = io::read_to_string(file.take(VOLUME_NOTE_BYTES_MAX));
+        text.ok().filter(|text| !text.is_empty())
+    }
+
+    /// The notes go with the last copy of their name.
+    fn forget(&self, name: &str) -> io::Result<()> {
+        if self.directories()?.iter().any(|copy| copy.name == name) {
             return Ok(());
         }
-        self.rename(&entry, State::InUse)
-    }
-
-    /// Deletes a volume at once, also if it is kept. Succeeds if the volume does not exist.
-    pub(crate) fn remove(&self, volume: &str) -> io::Result<()> {
-        for entry in self.list()?.iter().filter(|entry| entry.volume == volume) {
-            if entry.state != State::Arriving {
-                self.discard(entry)?;
-            }
-        }
-        // An administrator may have given a volume any directory.
-        self.remove_tree(volume)
-    }
-
-    /// Deletes the volume that has been kept longest. Returns whether any volume was kept.
-    pub(crate) fn discard_oldest(&self) -> io::Result<bool> {
-        let entries = self.list()?;
-        let Some(oldest) = entries.iter().find(|entry| entry.kept_until().is_some()) else {
-            return Ok(false);
-        };
-
-        let claim = self.claim_of(&oldest.volume);
-        tracing::warn!(
-            volume = oldest.volume,
-            claim,
-            "short of disk space: deleting a kept volume"
-        );
-        self.discard(oldest).map(|()| true)
+        let dir = Directory::open(&self.dir)?;
+        let remove = |suffix| dir.remove(format!("{name}{suffix}").as_ref());
+        [RECORD, CLAIM_NOTE].into_iter().try_for_each(remove)
     }
 
     pub(crate) fn shares_disk_with(&self, other: &Path) -> bool {
@@ -230,46 +238,10 @@ impl LocalVolumes {
         device(&self.dir) == device(other)
     }
 
-    /// Deletes the volumes whose time is over, and what a crash has left.
-    fn sweep(&self, now: Timestamp) -> io::Result<()> {
-        let is_due = |entry: &&Entry| match entry.state {
-            State::InUse => false,
-            State::Kept(_) => entry.kept_until() <= Some(now),
-            State::Arriving => self.lock(entry).is_ok(),
-            State::Removing => true,
-        };
-
-        // A volume that cannot be deleted must not keep the others.
-        let mut outcome = Ok(());
-        for entry in self.list()?.iter().filter(is_due) {
-            outcome = outcome.and(self.discard(entry));
-        }
-        outcome
-    }
-
-    /// Makes room for volumes on a disk of their own, which eviction does not watch.
-    fn keep_room(&self) -> io::Result<()> {
-        if self.shares_disk_with(&self.dir.join("..")) {
-            return Ok(());
-        }
-
-        while self.is_short_of_space()? {
-            if !self.discard_oldest()? {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    fn is_short_of_space(&self) -> io::Result<bool> {
-        let disk = rustix::fs::statvfs(&self.dir)?;
-        Ok(disk.f_bavail < disk.f_blocks / 100 * VOLUME_DISK_FREE_PERCENT_MIN)
-    }
-
-    /// Writes a volume that is in use as a [`stream`]. A failure becomes the stream's end.
-    pub(crate) fn export(&self, volume: &str, out: &mut dyn Write) -> io::Result<()> {
-        let exported = Directory::open(&self.dir)
-            .and_then(|dir| export::write(&dir, &Entry::in_use(volume)?.volume, out));
+    /// Writes a volume as a [`stream`]. A failure becomes the stream's end.
+    pub(crate) fn export(&self, name: &str, out: &mut dyn Write) -> io::Result<()> {
+        let exported =
+            Directory::open(&self.dir).and_then(|dir| export::write(&dir, &plain(name)?.name, out));
         let end = match exported {
             Ok(digest) => stream::Frame::End { digest },
             Err(error) => stream::Frame::Failed(error.to_string()),
@@ -278,111 +250,132 @@ impl LocalVolumes {
         out.flush()
     }
 
-    /// Creates a volume from a [`stream`]. The copy is put into use only once it is durable and has
-    /// been read back, and only if `is_wanted` then returns true.
+    /// Creates a copy from a [`stream`]. It gets its plain name only once it is durable and has been
+    /// read back, and only if `is_wanted` then returns true.
     pub(crate) fn import(
         &self,
-        volume: &str,
+        name: &str,
         limit_bytes: Option<u64>,
         input: &mut dyn Read,
         is_wanted: &dyn Fn() -> bool,
-    ) -> io::Result<()> {
-        let entry = Entry::in_use(volume)?.with(State::Arriving);
-        let name = entry.file_name();
-        let dir = Directory::open(&self.dir)?;
-        rustix::fs::mkdirat(&dir, &name, Mode::RWXU)?;
+    ) -> Result<(), LocalError> {
+        let copy = plain(name)?.with(Form::Arriving);
+        let file_name = copy.file_name();
+        // A record for this name would also speak of the copy that has it.
+        if !self.list_matching(|it| it == name)?.copies.is_empty() {
+            return Err(io::Error::from(io::ErrorKind::AlreadyExists).into());
+        }
+        // The epoch of the start: a restore during the copy must not pass for a failed move.
+        let epoch = self.epoch()?;
 
+        let dir = Directory::open(&self.dir)?;
+        rustix::fs::mkdirat(&dir, &file_name, Mode::RWXU).map_err(io::Error::from)?;
         let mut fill = || {
-            let root = self.lock(&entry)?;
-            quota::apply(&self.dir.join(&name), limit_bytes)?;
-            let expected = import::read(&dir, &name, input)?;
+            let root = self.lock(&copy)?;
+            quota::apply(&self.dir.join(&file_name), limit_bytes)?;
+            let expected = import::read(&dir, &file_name, input)?;
             rustix::fs::syncfs(&root)?;
 
-            if export::write(&dir, &name, &mut io::sink())? != expected {
+            if export::write(&dir, &file_name, &mut io::sink())? != expected {
                 return Err(io::Error::other("the copy differs from its source"));
             }
             if !is_wanted() {
                 return Err(io::Error::other("nobody waits for the copy"));
             }
-            self.rename(&entry, State::InUse)
+            self.record(name, Some(&Record::Imported { epoch }))?;
+            self.rename(&copy, &copy.with(Form::Plain))
         };
+
         // If the removal fails too, the next sweep tries again.
-        fill().inspect_err(|_| drop(self.discard(&entry)))
+        fill().inspect_err(|_| drop(self.delete(&copy)))?;
+        disk_identity::check(&self.dir, true)?;
+        Ok(())
     }
 
-    /// Locks the entry until the returned directory is dropped. Fails if it is locked already.
-    fn lock(&self, entry: &Entry) -> io::Result<Directory> {
-        let root = Directory::open(&self.dir)?.enter(entry.file_name())?;
+    /// Locks the copy until the returned directory is dropped. Fails if it is locked already.
+    fn lock(&self, copy: &VolumeCopy) -> io::Result<Directory> {
+        let root = Directory::open(&self.dir)?.enter(copy.file_name())?;
         flock(&root, FlockOperation::NonBlockingLockExclusive)?;
         Ok(root)
     }
 
-    /// Puts the entry into `state` durably. Never replaces another directory.
-    fn rename(&self, entry: &Entry, state: State) -> io::Result<()> {
+    /// Renames durably, and never replaces another directory.
+    fn rename(&self, from: &VolumeCopy, to: &VolumeCopy) -> io::Result<()> {
         let dir = Directory::open(&self.dir)?;
-        let new_name = entry.with(state).file_name();
-        rustix::fs::renameat_with(
-            &dir,
-            entry.file_name(),
-            &dir,
-            new_name,
-            RenameFlags::NOREPLACE,
-        )?;
+        let (old, new) = (from.file_name(), to.file_name());
+
+        match rustix::fs::renameat_with(&dir, old, &dir, &new, RenameFlags::NOREPLACE) {
+            // A starting pod and a sweep may both bring a copy back.
+            Err(rustix::io::Errno::NOENT) if dir.enter(&new).is_ok() => {}
+            renamed => renamed?,
+        }
         Ok(rustix::fs::fsync(&dir)?)
     }
 
-    /// Deletes an entry. It is renamed first, so that no undo brings back a part of it.
-    fn discard(&self, entry: &Entry) -> io::Result<()> {
+    /// Renames a copy for its removal, so that no undo brings back a part of it.
+    fn condemn(&self, copy: &VolumeCopy) -> io::Result<()> {
+        let doomed = copy.with(Form::Removing);
+        // An earlier removal may have left the name taken.
+        if self.dir.join(doomed.file_name()).exists() {
+            self.remove_tree(&doomed.file_name())?;
+        }
+
+        match self.rename(copy, &doomed) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => self.delete(copy),
+            renamed => renamed,
+        }
+    }
+
+    /// Deletes the condemned copies, and the unfinished ones that nobody writes. It may take long.
+    pub(crate) fn purge(&self) -> io::Result<()> {
+        let is_garbage = |copy: &&VolumeCopy| match copy.form {
+            Form::Plain | Form::Kept(_) => false,
+            Form::Arriving => self.lock(copy).is_ok(),
+            Form::Removing => true,
+        };
+
+        // A copy that cannot be deleted must not keep the others.
+        let mut outcome = Ok(());
+        for copy in self.directories()?.iter().filter(is_garbage) {
+            outcome = outcome.and(self.delete(copy));
+        }
+        outcome
+    }
+
+    fn delete(&self, copy: &VolumeCopy) -> io::Result<()> {
+        self.remove_tree(&copy.file_name())?;
+        self.forget(&copy.name)
+    }
+
+    /// Also for a directory that an administrator has named, which cannot be kept.
+    pub(crate) fn remove_tree(&self, file_name: &str) -> io::Result<()> {
         let _removing = REMOVING.lock();
-        // An interrupted removal may have left the name taken.
-        let doomed = entry.with(State::Removing).file_name();
-        self.remove_tree(&doomed)?;
-
-        match self.rename(entry, State::Removing) {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                self.remove_tree(&entry.file_name())?
-            }
-            // The entry is gone, or an undo was faster.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            renamed => renamed.and_then(|()| self.remove_tree(&doomed))?,
-        }
-
-        // The note goes with the last copy of the volume.
-        match self.find(&entry.volume) {
-            Ok(_) => Ok(()),
-            Err(_) => self.remove_tree(&format!("{}{CLAIM_NOTE}", entry.volume)),
-        }
-    }
-
-    fn remove_tree(&self, name: &str) -> io::Result<()> {
-        quota::release(&self.dir, name)?;
-        Directory::open(&self.dir)?.remove(name.as_ref())
-    }
-
-    /// Sweeps at regular intervals, on the blocking pool. Never returns.
-    pub(crate) async fn keep_sweeping(self) {
-        let mut last_failure = None;
-        loop {
-            let volumes = self.clone();
-            let sweep = move || volumes.sweep(Timestamp::now()).and(volumes.keep_room());
-            let swept = spawn_blocking(sweep).await.map_err(io::Error::other);
-
-            // A failure that lasts is logged once.
-            let failure = swept.flatten().err().map(|error| error.to_string());
-            if failure.is_some() && failure != last_failure {
-                tracing::warn!(error = failure, "cannot delete a kept volume");
-            }
-            last_failure = failure;
-            tokio::time::sleep(VOLUME_SWEEP_INTERVAL).await;
-        }
+        quota::release(&self.dir, file_name)?;
+        Directory::open(&self.dir)?.remove(file_name.as_ref())
     }
 }
 
+fn plain(name: &str) -> io::Result<VolumeCopy> {
+    let invalid = || format!("{name:?} is not the name of a local volume");
+    VolumeCopy::plain(name).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, invalid()))
+}
+
+/// Sets aside a directory of a former data directory. No agent sweeps there, so it stays.
+fn retire(path: &Path) -> io::Result<()> {
+    let copy = plain(&path.file_name().unwrap_or_default().to_string_lossy())?;
+    let former = LocalVolumes {
+        dir: path.parent().unwrap_or(path).to_owned(),
+    };
+
+    former.record(&copy.name, Some(&Record::Replaced))?;
+    former.rename(&copy, &copy.with(Form::Kept(Timestamp::now())))
+}
+
 /// Describes an entry of the directory of volumes to a person: its path, and its claim if the claim
-/// is known. Returns `None` for the file that names a claim.
+/// is known. Returns `None` for the files that speak of a volume.
 pub fn describe(path: &Path) -> Option<String> {
     let name = path.file_name()?.to_string_lossy();
-    if name.ends_with(CLAIM_NOTE) {
+    if path.is_file() {
         return None;
     }
 
@@ -390,12 +383,12 @@ pub fn describe(path: &Path) -> Option<String> {
         dir: path.parent()?.to_owned(),
     };
     let mut description = path.display().to_string();
-    if let Some(entry) = Entry::parse(&name)
-        && let Some(claim) = volumes.claim_of(&entry.volume)
+    if let Some(copy) = VolumeCopy::parse(&name)
+        && let Some(claim) = volumes.note(&copy.name, CLAIM_NOTE)
     {
-        let noun = match entry.state {
-            State::Kept(_) => "former claim",
-            State::InUse | State::Arriving | State::Removing => "claim",
+        let noun = match copy.form {
+            Form::Kept(_) => "former claim",
+            Form::Plain | Form::Arriving | Form::Removing => "claim",
         };
         description += &format!(" of the {noun} {claim}");
     }

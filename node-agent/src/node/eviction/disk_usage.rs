@@ -1,20 +1,15 @@
 //! Measures directories that pods fill.
-//!
-//! A pod can nest directories without end and change them meanwhile. So nothing recurses, one
-//! descriptor is open for each level, and every entry is opened beneath its parent, without
-//! following symlinks or entering other mounts.
 
 use std::io;
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::Pod;
-use rustix::fs::{AtFlags, Dir, FileType};
+use rustix::fs::{FileType, Stat};
 
 use crate::eviction::{ContainerUse, DiskUse, PodUse};
 use crate::io::directory::Directory;
 use crate::io::files::Files;
-use crate::limits::MEASURED_DEPTH_MAX;
+use crate::io::walk::{Walked, walk};
 
 /// The size of blocks in `st_blocks`, whatever the file system uses.
 const BLOCK_BYTES: u64 = 512;
@@ -76,66 +71,55 @@ pub(crate) fn add(files: &Files, pod: &Pod, used: PodUse) -> PodUse {
 
 /// What is in a directory beneath a trusted one. Nothing if it does not exist.
 pub(crate) fn measure(parent: &Path, beneath: &Path) -> io::Result<DiskUse> {
+    measure_visiting(parent, beneath, |_| {})
+}
+
+/// Works like [`measure`], and shows `visit` each entry.
+pub(crate) fn measure_visiting(
+    parent: &Path,
+    beneath: &Path,
+    mut visit: impl FnMut(&Stat),
+) -> io::Result<DiskUse> {
     let top = match Directory::open(parent).and_then(|parent| parent.enter(beneath)) {
         Ok(top) => top,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DiskUse::default()),
         Err(error) => return Err(error),
     };
 
-    let mut open = vec![(Dir::read_from(&top)?, top)];
     let mut sum = DiskUse::default();
-    while let Some((entries, directory)) = open.last_mut() {
-        let Some(entry) = entries.read().and_then(Result::ok) else {
-            open.pop();
-            continue;
-        };
-        let name = entry.file_name();
-        if matches!(name.to_bytes(), b"." | b"..") {
-            continue;
-        }
+    let walked = walk(top, |status| {
+        visit(status);
 
-        // An entry may disappear at any time.
-        let Ok(status) = rustix::fs::statat(&*directory, name, AtFlags::SYMLINK_NOFOLLOW) else {
-            continue;
-        };
-        let is_directory = FileType::from_raw_mode(status.st_mode) == FileType::Directory;
         // Each link to a file counts its share, so that no inodes have to be remembered.
         #[allow(
             clippy::useless_conversion,
             reason = "the type depends on the architecture"
         )]
-        let links = if is_directory {
-            1
-        } else {
-            u64::from(status.st_nlink).max(1)
+        let links = match FileType::from_raw_mode(status.st_mode) {
+            FileType::Directory => 1,
+            _ => u64::from(status.st_nlink).max(1),
         };
         let bytes = u64::try_from(status.st_blocks)
             .unwrap_or(0)
             .saturating_mul(BLOCK_BYTES)
             / links;
         sum = sum.plus(DiskUse { bytes, inodes: 1 });
+    })?;
 
-        if !is_directory {
-            continue;
-        }
-        if let Ok(inner) = directory.enter_same_mount(std::ffi::OsStr::from_bytes(name.to_bytes()))
-        {
-            if open.len() == MEASURED_DEPTH_MAX {
-                // Counts as infinitely large, or a pod could hide files by nesting them.
-                return Ok(DiskUse {
-                    bytes: u64::MAX,
-                    inodes: u64::MAX,
-                });
-            }
-            open.push((Dir::read_from(&inner)?, inner));
-        }
-    }
-    Ok(sum)
+    Ok(match walked {
+        Walked::All => sum,
+        // Counts as infinitely large, or a pod could hide files by nesting them.
+        Walked::TooDeep => DiskUse {
+            bytes: u64::MAX,
+            inodes: u64::MAX,
+        },
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::MEASURED_DEPTH_MAX;
 
     #[test]
     fn files_are_measured_once_and_symlinks_are_not_followed() {

@@ -27,8 +27,8 @@ use crate::limits::{
 };
 use crate::node::usage::PodAccount;
 use crate::node::usage::driver::UsageMonitor;
+use crate::node::volume_keeper::VolumeKeeper;
 use crate::pod::driver::pod_table::PodTable;
-use crate::volume::local::LocalVolumes;
 
 pub(crate) struct Evictor {
     pub config: Arc<AgentConfig>,
@@ -36,6 +36,7 @@ pub(crate) struct Evictor {
     pub images: Arc<dyn Images>,
     pub usage: Arc<UsageMonitor>,
     pub pod_table: Arc<PodTable>,
+    pub volume_keeper: Arc<VolumeKeeper>,
     pub recorder: Recorder,
     pub orders: mpsc::Sender<Order>,
     /// What the Node reports, and new pods are checked against.
@@ -164,26 +165,22 @@ impl Evictor {
         shortages
     }
 
-    /// Deletes the oldest kept volume, if it is on a disk that is short. Returns whether it did.
+    /// Deletes a kept volume, if it is on a disk that is short. Returns whether it did.
     async fn discard_kept_volume(&self, shortages: &[Shortage]) -> bool {
-        let volumes = LocalVolumes::of(&self.files);
+        let volumes = &self.volume_keeper.volumes;
         let data_dir = &self.config.data_dir;
-        let would_help = |shortage: &Shortage| match shortage.resource {
+        let would_help = |shortage: &&Shortage| match shortage.resource {
             Resource::Disk | Resource::Inodes => volumes.shares_disk_with(data_dir),
             other => {
                 other.pressure() == Pressure::Disk
                     && volumes.shares_disk_with(&data_dir.join("images"))
             }
         };
-        if !shortages.iter().any(would_help) {
-            return false;
-        }
 
-        let discard = move || volumes.discard_oldest().map_err(|error| error.to_string());
-        crate::io::blocking(discard).await.unwrap_or_else(|error| {
-            tracing::warn!(error, "cannot delete a kept volume");
-            false
-        })
+        match shortages.iter().find(would_help) {
+            Some(shortage) => self.volume_keeper.make_room(shortage.resource).await,
+            None => false,
+        }
     }
 
     fn observe(&self) -> Vec<Shortage> {

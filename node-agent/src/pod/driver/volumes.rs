@@ -9,6 +9,7 @@ pub(crate) mod block;
 mod error;
 mod expansion;
 mod image;
+mod local;
 pub(crate) mod metrics;
 mod persistent;
 mod pod_certificate;
@@ -25,8 +26,9 @@ use parking_lot::Mutex;
 use tokio::task::JoinError;
 
 use self::error::SetUpError;
+pub(crate) use self::local::{is_mounted, note_running, pods_linking};
+pub(crate) use self::persistent::has_local;
 use self::persistent::linked;
-pub(crate) use self::persistent::{has_local, pods_linking};
 use crate::client::api_backoff::retry;
 use crate::client::outage::warn_unless_outage;
 use crate::io::files::Files;

@@ -1,7 +1,9 @@
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _, lchown, symlink};
+use std::time::Duration;
 
+use kontiki_rules::local_volumes::{DELETED_VOLUME_KEPT, Disposal};
 use rustix::fs::{CWD, FileType, XattrFlags};
 
 use super::stream::{File, Frame};
@@ -12,21 +14,46 @@ const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
 
 /// Makes a node with a file in each of these volumes.
 fn node(names: &[&str]) -> (tempfile::TempDir, LocalVolumes) {
-    let dir = tempfile::tempdir().unwrap();
+    let data = tempfile::tempdir().unwrap();
+    let dir = data.path().join("volumes");
+    fs::create_dir(&dir).unwrap();
     for name in names {
-        fs::create_dir(dir.path().join(name)).unwrap();
-        fs::write(dir.path().join(name).join("file"), name).unwrap();
+        fs::create_dir(dir.join(name)).unwrap();
+        fs::write(dir.join(name).join("file"), name).unwrap();
     }
-    let volumes = LocalVolumes {
-        dir: dir.path().to_owned(),
-    };
-    (dir, volumes)
+    (data, LocalVolumes { dir })
 }
 
 fn names(volumes: &LocalVolumes) -> Vec<OsString> {
     let mut names = Directory::open(&volumes.dir).unwrap().names().unwrap();
+    names.retain(|name| name != "disk-id");
     names.sort();
     names
+}
+
+/// The volume that was made as `pvc-a` in this directory.
+fn reference(dir: &Path) -> Reference {
+    Reference {
+        volume: "pvc-a".into(),
+        claim: Some("shop/data".into()),
+        path: dir.join("pvc-a").display().to_string(),
+        is_here: true,
+        is_managed: true,
+        ..Reference::default()
+    }
+}
+
+fn survey(volumes: &LocalVolumes, references: &[Reference]) -> Survey {
+    let listing = volumes.list().unwrap();
+    volumes
+        .survey(listing, references.to_vec(), &|_| false)
+        .unwrap()
+}
+
+fn sweep(volumes: &LocalVolumes, references: &[Reference], now: Timestamp) {
+    let changes = survey(volumes, references).settle(now);
+    volumes.apply(&changes).unwrap();
+    volumes.purge().unwrap();
 }
 
 fn exported(volumes: &LocalVolumes) -> Vec<u8> {
@@ -47,51 +74,69 @@ fn refusal(mut stream: &[u8]) -> String {
 }
 
 #[test]
-fn a_deleted_volume_comes_back_until_its_time_is_over() {
-    let (_dir, volumes) = node(&["pvc-a", "pvc-b", "pvc-b.moved"]);
-    for name in ["pvc-a", "pvc-a", "pvc-b", "pvc-unused"] {
-        volumes.keep(name, "shop/data", NOW).unwrap();
-    }
+fn a_deleted_volume_comes_back_with_its_persistent_volume_and_otherwise_expires() {
+    let (_dir, volumes) = node(&["pvc-a", "pvc-b.kept-1800000000", "pvc-b.moved", "pvc-c"]);
+    let bound = reference(&volumes.dir);
+    let deleted = Reference {
+        is_being_deleted: true,
+        ..bound.clone()
+    };
+    volumes.open(&bound, false, &|_| false).unwrap();
+
+    let changes = survey(&volumes, &[deleted]).delete("pvc-a", Disposal::KeepSince(NOW));
+    volumes.apply(&changes.unwrap()).unwrap();
     let said = describe(&volumes.dir.join("pvc-a.kept-1800000000")).unwrap();
     assert!(said.ends_with("of the former claim shop/data"), "{said}");
 
-    volumes.sweep(NOW + DELETED_VOLUME_KEPT / 2).unwrap();
-    volumes.restore("pvc-a").unwrap();
-    volumes.restore("pvc-a").unwrap();
+    sweep(&volumes, &[], NOW + DELETED_VOLUME_KEPT / 2);
+    sweep(&volumes, &[bound], NOW + DELETED_VOLUME_KEPT);
+
     assert_eq!(fs::read(volumes.dir.join("pvc-a/file")).unwrap(), b"pvc-a");
-
-    volumes.sweep(NOW + DELETED_VOLUME_KEPT).unwrap();
-    assert_eq!(names(&volumes), ["pvc-a", "pvc-a.claim", "pvc-b.moved"]);
     assert_eq!(
-        volumes.restore("pvc-b").unwrap_err().kind(),
-        io::ErrorKind::NotFound
+        names(&volumes),
+        ["pvc-a", "pvc-a.claim", "pvc-b.moved", "pvc-c"]
     );
-}
-
-#[test]
-fn a_short_disk_costs_the_oldest_kept_volume_and_none_in_use() {
-    let (_dir, volumes) = node(&["pvc-a", "pvc-b.kept-10", "pvc-c.kept-9"]);
-    assert!(volumes.discard_oldest().unwrap());
-    assert_eq!(names(&volumes), ["pvc-a", "pvc-b.kept-10"]);
-
-    assert!(volumes.discard_oldest().unwrap());
-    assert!(!volumes.discard_oldest().unwrap());
-    assert_eq!(names(&volumes), ["pvc-a"]);
 }
 
 #[test]
 fn what_a_crash_has_left_is_deleted_and_never_restored() {
     let (_dir, volumes) = node(&["pvc-a.removing", "pvc-b.arriving", "pvc-c.arriving"]);
-    for volume in ["pvc-a", "pvc-b"] {
-        let error = volumes.restore(volume).unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::NotFound, "{volume}");
+    for name in ["pvc-a", "pvc-b"] {
+        let refusal = survey(&volumes, &[]).undelete(name).unwrap_err();
+        assert_eq!(refusal, Refusal::Missing(name.into()));
     }
 
-    let _writer = volumes
-        .lock(&Entry::parse("pvc-c.arriving").unwrap())
-        .unwrap();
-    volumes.sweep(NOW).unwrap();
+    let arriving = VolumeCopy::parse("pvc-c.arriving").unwrap();
+    let _writer = volumes.lock(&arriving).unwrap();
+    volumes.purge().unwrap();
     assert_eq!(names(&volumes), ["pvc-c.arriving"]);
+}
+
+#[test]
+fn a_pod_gets_the_copy_in_the_present_data_directory_unless_the_former_is_newer() {
+    let modify = |volumes: &LocalVolumes, seconds| {
+        let file = fs::File::open(volumes.dir.join("pvc-a/file")).unwrap();
+        file.set_modified((NOW + Duration::from_secs(seconds)).into())
+            .unwrap();
+    };
+    let (_old_dir, old) = node(&["pvc-a"]);
+    let (_new_dir, new) = node(&["pvc-a"]);
+    let (_empty_dir, empty) = node(&[]);
+    let volume = reference(&old.dir);
+    let open = |own: &LocalVolumes, is_mounted| own.open(&volume, false, &|_| is_mounted);
+
+    modify(&new, 1_000_000_000);
+    modify(&old, 1_000_000_001);
+    assert!(open(&new, false).unwrap_err().to_string().contains("newer"));
+
+    modify(&old, 1_000_000_000);
+    assert_eq!(open(&empty, false).unwrap(), old.dir.join("pvc-a"));
+    assert_eq!(open(&new, true).unwrap(), old.dir.join("pvc-a"));
+    assert_eq!(open(&new, false).unwrap(), new.dir.join("pvc-a"));
+
+    // A start with the former data directory does not go on with the stale copy.
+    let refusal = open(&old, false).unwrap_err().to_string();
+    assert!(refusal.contains("is in conflict"), "{refusal}");
 }
 
 #[test]
@@ -201,8 +246,8 @@ fn a_volume_that_is_nested_too_deeply_leaves_nothing() {
 
 #[test]
 fn a_stream_never_reaches_outside_its_volume() {
-    let (outside, _) = node(&["secret"]);
-    let secret = outside.path().join("secret");
+    let (_dir, outside) = node(&["secret"]);
+    let secret = outside.dir.join("secret");
     let entry = |name: &str, kind: FileType, target: &Path| {
         Frame::File(File {
             name: name.into(),

@@ -68,6 +68,7 @@ const OF_AGENT: &[&str] = &[
     "pods",
     "resource-claims.json",
     "scratch",
+    "volume-disk",
     "volumes",
 ];
 
@@ -136,7 +137,9 @@ impl Contents {
                 .into_iter()
                 .filter(|path| is_volume(path))
                 .collect();
-            return self.descend(entry, is_volume);
+            return self.descend(entry, |path| {
+                is_volume(path) || is_among(path, &["disk-id"])
+            });
         }
 
         let is_own = is_among(&entry, OF_AGENT) || is_among(&entry, OF_BOTH);

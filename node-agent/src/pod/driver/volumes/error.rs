@@ -7,6 +7,7 @@ use crate::client::pod_api::ApiFailure;
 use crate::volume::claim::ClaimError;
 use crate::volume::csi::CsiError;
 use crate::volume::disk::HostPathError;
+use crate::volume::local::LocalError;
 use crate::volume::nfs::NfsError;
 use crate::volume::plan::VolumeError;
 
@@ -29,9 +30,12 @@ pub(crate) enum SetUpError {
     #[error("error processing PVC {0}/{1}: {2}")]
     Claim(String, String, ClaimError),
     #[error(
-        "the volume's directory {0} does not exist. Restore it, or create it to start without data"
+        "the volume's directory {0} does not exist. `kontiki volume list` shows other copies. \
+         Restore it, or create it to start without data"
     )]
     NoDirectory(PathBuf),
+    #[error(transparent)]
+    Local(#[from] LocalError),
     #[error("cannot limit the volume's size: {0}")]
     Quota(io::Error),
     #[error("cannot find the device of volume {0:?}: {1}")]

@@ -1,23 +1,17 @@
 //! Volumes outside the pod's directory: those of claims, and inline ones on shares and disks.
 
-use std::io::ErrorKind;
-use std::path::Path;
-
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
-use kontiki_rules::local_volumes::{self, MOVE};
+use kontiki_rules::local_volumes::{MOVE, Reference};
 use kontiki_rules::volumes::has_run;
 use kube::ResourceExt as _;
 use rustix::fs::FileType;
 
-use super::{CLAIMS, SetUpError, block, fs_group};
-use crate::io::directory::Directory;
-use crate::io::files::Files;
+use super::{CLAIMS, SetUpError, block, fs_group, local};
 use crate::io::{spawn_blocking, with_path};
 use crate::pod::driver::context::Context;
 use crate::volume::claim::{self, ClaimError, Source};
 use crate::volume::csi::{Access, CsiVolume, Mounted};
 use crate::volume::in_tree::InTreeVolume;
-use crate::volume::local::LocalVolumes;
 use crate::volume::nfs::{self, Share};
 use crate::volume::{disk, kubelet_dir, quota};
 
@@ -35,17 +29,6 @@ pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, Clai
         }
     }
     Ok(false)
-}
-
-/// The uids of the pods that have been given the directory `path`, and whose files are still there.
-pub(crate) fn pods_linking(files: &Files, path: &Path) -> Vec<String> {
-    let has_link = |uid: &String| {
-        Directory::open(&files.volume_dir(uid, CLAIMS, "")).is_ok_and(|links| {
-            let mut names = links.names().into_iter().flatten();
-            names.any(|name| links.read_link(&name).is_ok_and(|target| target == path))
-        })
-    };
-    files.known_pods().into_iter().filter(has_link).collect()
 }
 
 /// A claim with its volume.
@@ -125,7 +108,7 @@ pub(super) async fn prepare(
 ) -> Result<(), SetUpError> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let mut limit_bytes = None;
-    let mut claim_name = None;
+    let mut reference = None;
     let (mut source, name, is_block) = match claim::claim_of(pod, volume) {
         Some((name, _)) => {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -136,7 +119,7 @@ pub(super) async fn prepare(
                 return Err(refuse(ClaimError::Moving));
             }
 
-            claim_name = local_volumes::claim_of(&volume);
+            reference = Reference::of(&volume, true);
             limit_bytes = quota::limit_bytes(&volume);
             let source = with_local_disk(source, &volume).await?;
             (source, volume.name_any(), claim::is_block(&volume))
@@ -162,22 +145,15 @@ pub(super) async fn prepare(
         }
         Source::Local { path, is_new } => {
             // The pod's own status counts too, because the volume is marked a moment later.
-            let own = context.files.persistent_dir();
-            let is_new = is_new && !has_run(pod);
-            let make = move || match disk::make_persistent(&path, &own, is_new) {
-                Ok(()) if path.parent() == Some(&own) => {
-                    quota::apply(&path, limit_bytes).map_err(SetUpError::Quota)?;
-                    if let (Some(directory), Some(claim)) = (path.file_name(), claim_name) {
-                        LocalVolumes { dir: own }.note_claim(&directory.to_string_lossy(), &claim);
-                    }
-                    Ok(path)
-                }
-                Ok(()) => Ok(path),
-                Err(error) if error.kind() == ErrorKind::NotFound => {
-                    Err(SetUpError::NoDirectory(path))
-                }
-                Err(error) => Err(with_path(&path, error).into()),
+            let request = local::Request {
+                pod_uid: uid.to_owned(),
+                path,
+                reference,
+                is_new: is_new && !has_run(pod),
+                limit_bytes,
             };
+            let files = context.files.clone();
+            let make = move || local::prepare(&files, request);
             let group = if is_read_only { None } else { fs_group(pod) };
             (spawn_blocking(make).await??, group)
         }
