@@ -26,8 +26,8 @@ pub(super) fn trouble(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trou
 
         let pod = pod.metadata().name();
         let sentence = format!(
-            "The data of its claim {claim} is on the node {host}, which {state}. {repair}, or start \
-             without the data: `kubectl -n {namespace} delete --wait=false pvc/{claim} pod/{pod}`"
+            "The data of its claim {claim} is on the node {host}, which {state}. {repair}, restore \
+             another copy from `kontiki volume list`, or start without the data: `kubectl -n {namespace} delete --wait=false pvc/{claim} pod/{pod}`"
         );
         // The deletion of the Node is no suspect, because its undo would bring back no data.
         Some(Trouble::new(Cause::LostVolume, sentence))

@@ -1,11 +1,12 @@
 //! What is wrong with one pod.
 
+use k8s_openapi::jiff::Timestamp;
 use kontiki_control::history::Verb;
 use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
 
 use super::culprit::Suspect;
-use super::snapshot::{Snapshot, condition, is_deleted, quoted_after, time};
+use super::snapshot::{Snapshot, condition, is_deleted, last_seen, quoted_after, time};
 use super::{Cause, Name, Trouble, claims, lost_volumes};
 use crate::text::age;
 
@@ -13,6 +14,10 @@ use crate::text::age;
 const NOT_READY_MAX_S: i64 = 120;
 /// A sandbox may fail at first, while its node starts.
 const NO_SANDBOX_MAX_S: i64 = 10;
+/// A failed mount of a pod that has never run counts for so long, unless it is repeated.
+const MOUNT_MEMORY_S: i64 = 30;
+/// The reasons with which an agent and containerd end a container that a reboot has taken.
+const LOST_REASONS: [&str; 2] = ["ContainerStatusUnknown", "Unknown"];
 /// A container that runs again still counts as crashing for so long.
 const CRASH_MEMORY_S: i64 = 60;
 const CRASH_LOOP_RESTARTS: i64 = 2;
@@ -97,6 +102,10 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
         ));
     }
 
+    if let Some(unmounted) = unmounted(snapshot, pod) {
+        return Some(unmounted);
+    }
+
     let of_container = statuses(pod).find_map(|status| {
         let spec = pod
             .spec()
@@ -105,6 +114,41 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
         container(snapshot, pod, spec, status)
     });
     of_container.or_else(|| stuck(snapshot, pod))
+}
+
+/// Finds the volume for which a pod waits now. How its containers have ended before is the past.
+fn unmounted(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trouble> {
+    let json = pod.json();
+    let is_running = statuses(pod).any(|status| status.state().running().is_present());
+    if is_running || pod.status().phase() == "Failed" {
+        return None;
+    }
+
+    let ends = statuses(pod).flat_map(|status| [status.state(), status.last_state()]);
+    let ends: Vec<_> = ends.filter_map(|it| it.terminated().present()).collect();
+    let last_start = ends.iter().filter_map(|end| time(end.started_at())).max();
+    let is_new = ends.is_empty();
+    if is_new && snapshot.seconds_since(since(json)) < NO_SANDBOX_MAX_S {
+        return None;
+    }
+
+    // The Event stays while a new pod goes on to pull its images.
+    let is_current = |seen: Timestamp| {
+        Some(seen) > last_start
+            && (!is_new || snapshot.now.as_second() - seen.as_second() < MOUNT_MEMORY_S)
+    };
+    let message = snapshot.warning(json, |event| {
+        event.reason() == "FailedMount" && last_seen(event).is_some_and(is_current)
+    })?;
+
+    match reference(pod, message) {
+        Some(trouble) if is_resolved(snapshot, pod, &trouble) => None,
+        Some(trouble) => Some(trouble),
+        None => Some(Trouble::new(
+            Cause::NotReady,
+            format!("The pod cannot start: {message}"),
+        )),
+    }
 }
 
 fn placement(
@@ -205,6 +249,10 @@ fn crash(
         .terminated()
         .present()
         .or(status.last_state().terminated().present())?;
+    if LOST_REASONS.contains(&end.reason()) {
+        let sentence = format!("The container {name} was lost, as in a reboot of its node");
+        return (pod.status().phase() == "Failed").then(|| Trouble::new(Cause::Exit, sentence));
+    }
 
     let is_looping = status.restart_count() >= CRASH_LOOP_RESTARTS
         || state.waiting().reason() == "CrashLoopBackOff";

@@ -102,19 +102,10 @@ impl Snapshot {
             .get(typed::metadata(object).uid())?
             .iter()
             .map(core_v1::Event::of);
-        let last_seen = |event: &core_v1::Event<'_>| {
-            time(
-                event
-                    .series()
-                    .last_observed_time()
-                    .or(event.last_timestamp())
-                    .or(event.event_time()),
-            )
-        };
         Some(
             events
                 .filter(|event| is_wanted(*event))
-                .max_by_key(last_seen)?
+                .max_by_key(|event| last_seen(*event))?
                 .message(),
         )
     }
@@ -146,6 +137,11 @@ pub(super) fn name_of(object: &Value) -> Name {
         metadata.namespace(),
         metadata.name(),
     )
+}
+
+pub(super) fn last_seen(event: core_v1::Event<'_>) -> Option<Timestamp> {
+    let last = event.series().last_observed_time();
+    time(last.or(event.last_timestamp()).or(event.event_time()))
 }
 
 pub(super) fn time(text: Option<&str>) -> Option<Timestamp> {

@@ -97,6 +97,35 @@ fn one_restart_is_no_crash_loop() {
 }
 
 #[test]
+fn a_reboot_is_no_crash_and_hides_no_failed_mount() {
+    let rebooted = |state: Value| {
+        let end = json!({
+            "exitCode": 137, "reason": "ContainerStatusUnknown", "startedAt": "2026-01-01T11:00:00Z",
+        });
+        let last = json!({"terminated": end});
+        let mut pod =
+            pod(json!({"name": "web", "restartCount": 2, "state": state, "lastState": last}));
+        pod["metadata"]["uid"] = "1".into();
+        pod
+    };
+    let failed_at = |time: &str| {
+        json!({
+            "kind": "Event", "type": "Warning", "involvedObject": {"uid": "1"},
+            "reason": "FailedMount", "message": "no disk", "lastTimestamp": time,
+        })
+    };
+    let running = rebooted(json!({"running": {"startedAt": "2026-01-01T11:59:55Z"}}));
+    let waiting = rebooted(json!({"waiting": {"reason": "ContainerCreating"}}));
+
+    assert!(sentences(&[running, failed_at("2026-01-01T11:59:00Z")]).is_empty());
+    assert!(sentences(&[waiting.clone(), failed_at("2026-01-01T10:59:00Z")]).is_empty());
+    assert_eq!(
+        sentences(&[waiting, failed_at("2026-01-01T11:59:00Z")]),
+        ["The pod cannot start: no disk."]
+    );
+}
+
+#[test]
 fn nothing_is_missing_of_a_kind_that_the_user_may_not_list() {
     let ingress = object(
         "Ingress",
