@@ -79,7 +79,7 @@ enum Command {
     Status(status::Arguments),
     /// List and remove the servers of the cluster.
     Member(member::Arguments),
-    /// Move a local volume to another node.
+    /// List local volumes, move one to another node, or restore a copy.
     Volume(crate::commands::operate::volume::Arguments),
     /// Remove Kontiki's pods, links, rules, cgroups and data from this machine.
     Reset(reset::Arguments),

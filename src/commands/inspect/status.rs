@@ -82,16 +82,19 @@ fn show(arguments: &Arguments) -> Result<Severity> {
         );
     }
 
-    let (report, api) = assessed?;
+    let (mut report, api) = assessed?;
     let usable = api
         .as_ref()
         .ok()
         .filter(|_| report.quorum.has_quorum)
         .cloned();
-    let (found, volumes) = runtime.block_on(futures::future::join(
+    let (found, mut volumes) = runtime.block_on(futures::future::join(
         applications::find(api, &report),
         Volumes::survey(usable),
     ));
+    if let Some(volumes) = &mut volumes {
+        report.add(std::mem::take(&mut volumes.problems));
+    }
 
     match arguments.output {
         Format::Text => {

@@ -1,39 +1,35 @@
-//! The local volumes of each node. The API lists the volumes in use, and the nodes list the volumes
-//! that they keep after a deletion.
+//! The local volumes of each node. The API lists the volumes in use, and the nodes what they hold.
 //!
-//! `kontiki status` shows both kinds, `member remove` names the claims of one machine, and
-//! `volume move` asks the nodes for their directories.
+//! `kontiki status` shows both, and their [`problems`]. `member remove` names the claims of one
+//! machine, and `kontiki volume` works on the nodes' [`holdings`].
+
+pub mod holdings;
+pub mod problems;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use futures::StreamExt as _;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_admin::api::{self, Failure, list};
+use kontiki_admin::api;
 use kontiki_admin::text::{age, size, titled_table};
-use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kontiki_rules::local_volumes::{
-    Kept, Move, StoredVolume, claim_of, directory_of, host_of, node_of,
+    DELETED_EARLY, Kept, Move, Record, Verdict, claim_of, directory_of, host_of, node_of,
 };
 use kontiki_rules::text::escaped;
+use kube::api::ObjectList;
 use kube::{Client, ResourceExt as _};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::report::NodeRow;
+use self::holdings::{Found, Holdings};
+use super::report::Problem;
 
-/// How long `status` waits for the API's lists, and then for the answers of all nodes.
+/// How long a list of the API may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// `status` waits this long for a node's volumes. It is less than [`TIMEOUT`], so that a silent
-/// node does not cost the answers of the others.
-const SURVEY_NODE_TIMEOUT: Duration = Duration::from_secs(4);
-/// A command that depends on a node's answer waits this long, which allows for a slow link.
-const NODE_TIMEOUT: Duration = Duration::from_secs(15);
-const NODES_AT_ONCE: usize = 32;
-/// Further claims of a node, and further kept volumes, are only counted.
+/// Further claims of a node, kept volumes, problems and early deletions are only counted.
 const SHOWN_MAX: usize = 10;
 
 #[derive(Debug, Default, Serialize)]
@@ -45,6 +41,13 @@ pub struct Volumes {
     moving: BTreeMap<String, String>,
     /// The largest volume comes first.
     kept: Vec<KeptVolume>,
+    /// What the nodes' Events say of the kept volumes that they have deleted early.
+    deleted_early: Vec<String>,
+    /// Why something was not checked.
+    unchecked: Vec<String>,
+    /// They go into the report.
+    #[serde(skip)]
+    pub problems: Vec<Problem>,
 }
 
 #[derive(Debug, Serialize)]
@@ -52,99 +55,40 @@ struct KeptVolume {
     node: String,
     claim: Option<String>,
     directory: String,
+    /// What has left it.
+    after: &'static str,
     #[serde(flatten)]
     kept: Kept,
 }
 
-/// The API's objects from which the volumes in use follow.
-struct Inventory {
-    volumes: Vec<PersistentVolume>,
-    nodes: Vec<Node>,
-}
-
-/// Returns the path under which the API server proxies a node's `/volumes`.
-pub fn path_on(node: &str) -> String {
-    format!("{}/proxy/volumes", api::object_path("v1/nodes", "", node))
-}
-
-/// Asks a node for its volumes. An agent of release 0.4.0 answers with 404.
-pub async fn stored_on(client: &Client, node: &str) -> Result<Vec<StoredVolume>, Failure> {
-    stored_within(NODE_TIMEOUT, client, node).await
-}
-
-async fn stored_within(
-    limit: Duration,
-    client: &Client,
-    node: &str,
-) -> Result<Vec<StoredVolume>, Failure> {
-    let answer = timeout(limit, api::get(client, &path_on(node))).await;
-    answer.map_err(|_| Failure::unanswered("it does not answer"))?
-}
-
-/// Asks each node that has a directory for volumes, and returns the answers by node.
-pub async fn stored_everywhere(
-    client: &Client,
-    nodes: &[Node],
-) -> BTreeMap<String, Result<Vec<StoredVolume>, Failure>> {
-    stored_everywhere_within(NODE_TIMEOUT, client, nodes).await
-}
-
-async fn stored_everywhere_within(
-    limit: Duration,
-    client: &Client,
-    nodes: &[Node],
-) -> BTreeMap<String, Result<Vec<StoredVolume>, Failure>> {
-    let ask = async |name: String| match stored_within(limit, client, &name).await {
-        Err(failure) if failure.code == Some(404) => (name, Ok(Vec::new())),
-        stored => (name, stored),
-    };
-    let agents = nodes
-        .iter()
-        .filter(|node| node.annotations().contains_key(VOLUME_DIRECTORY));
-    let answers = futures::stream::iter(agents.map(|node| ask(node.name_any())));
-    answers.buffer_unordered(NODES_AT_ONCE).collect().await
-}
-
-impl Inventory {
-    async fn read(client: &Client) -> Result<Self> {
-        let lists = async {
-            tokio::try_join!(
-                list(client, "v1/persistentvolumes", ""),
-                list(client, "v1/nodes", "")
-            )
-        };
-        let (volumes, nodes) = timeout(TIMEOUT, lists)
-            .await
-            .context("the API server does not answer")??;
-        Ok(Self { volumes, nodes })
-    }
-}
-
 impl Volumes {
-    /// Collects the volumes. A node that is not ready, or that the user may not ask, contributes no
-    /// kept volumes.
+    /// Collects the volumes, and says which nodes could not be asked.
     pub async fn survey(api: Option<kube::Config>) -> Option<Self> {
         let client = super::survey::client(api?).ok()?;
-        let inventory = Inventory::read(&client).await.ok()?;
-        let mut volumes = Self::in_use(&inventory);
+        let (holdings, deleted_early) =
+            tokio::join!(Holdings::read_quickly(&client), early_deletions(&client));
+        let holdings = match holdings {
+            Ok(holdings) => holdings,
+            Err(why) => {
+                return Some(Self {
+                    unchecked: vec![format!("Local volumes were not checked: {why}.")],
+                    ..Self::default()
+                });
+            }
+        };
 
-        let mut nodes = inventory.nodes;
-        nodes.retain(|node| NodeRow::of(node).is_ready);
-        let asking = stored_everywhere_within(SURVEY_NODE_TIMEOUT, &client, &nodes);
-        let answers = timeout(TIMEOUT, asking).await.unwrap_or_default();
-
-        for (node, answer) in answers {
-            let stored = answer.into_iter().flatten();
-            let kept = stored.filter_map(|volume| KeptVolume::of(&node, volume));
-            volumes.kept.extend(kept);
-        }
-        volumes
-            .kept
-            .sort_by_key(|volume| Reverse(volume.kept.bytes));
-        Some(volumes)
+        let mut kept: Vec<KeptVolume> = holdings.copies().filter_map(KeptVolume::of).collect();
+        kept.sort_by_key(|volume| Reverse(volume.kept.bytes));
+        Some(Self {
+            kept,
+            deleted_early: deleted_early.unwrap_or_default(),
+            unchecked: problems::unchecked(&holdings),
+            problems: problems::abridged(&holdings),
+            ..Self::in_use(&holdings)
+        })
     }
 
-    fn in_use(inventory: &Inventory) -> Self {
+    fn in_use(inventory: &Holdings) -> Self {
         let mut local = Self::default();
         for volume in &inventory.volumes {
             if directory_of(volume).is_none() {
@@ -187,46 +131,97 @@ impl Volumes {
         if !self.kept.is_empty() {
             text += &self.kept_text(now);
         }
+
+        for lines in [&self.deleted_early, &self.unchecked] {
+            for line in lines.iter().take(SHOWN_MAX) {
+                text += &format!("{}\n", escaped(line));
+            }
+            if lines.len() > SHOWN_MAX {
+                text += &format!("And {} more.\n", lines.len() - SHOWN_MAX);
+            }
+        }
         text
     }
 
     fn kept_text(&self, now: Timestamp) -> String {
         let shown = self.kept.iter().take(SHOWN_MAX);
         let rows = shown.map(|volume| volume.row(now));
-        let table = titled_table(["NODE", "KEPT VOLUME OF", "SIZE", "DELETED IN"], rows);
+        let table = titled_table(
+            ["NODE", "KEPT VOLUME OF", "AFTER", "SIZE", "DELETED IN"],
+            rows,
+        );
 
         let count = self.kept.len();
         let sizes = self.kept.iter().filter_map(|volume| volume.kept.bytes);
         let total = size(sizes.fold(0, u64::saturating_add));
-        format!("\n{table}Kept volumes: {count}, with {total}.\n")
+        format!(
+            "\n{table}Kept volumes: {count}, with {total}. `kontiki volume list` shows how to restore each.\n"
+        )
     }
 }
 
 impl KeptVolume {
-    /// Returns `None` for a volume that is in use.
-    fn of(node: &str, stored: StoredVolume) -> Option<Self> {
+    fn of(found: Found<'_>) -> Option<Self> {
+        let until = found
+            .copy
+            .kept_until()
+            .filter(|_| found.verdict == Verdict::Kept)?;
+        let bytes = found
+            .answer
+            .inventory
+            .kept_bytes
+            .get(&found.copy.file_name());
+
         Some(Self {
-            node: node.to_owned(),
-            claim: stored.claim,
-            directory: stored.directory,
-            kept: stored.kept?,
+            node: found.node.to_owned(),
+            claim: found.claim().map(str::to_owned),
+            directory: found.copy.name.clone(),
+            after: cause(&found),
+            kept: Kept {
+                until,
+                bytes: bytes.copied(),
+            },
         })
     }
 
-    fn row(&self, now: Timestamp) -> [String; 4] {
+    fn row(&self, now: Timestamp) -> [String; 5] {
         [
             self.node.clone(),
             self.claim.as_ref().unwrap_or(&self.directory).clone(),
+            self.after.to_owned(),
             self.kept.bytes.map_or("-".to_owned(), size),
             age(self.kept.until.as_second() - now.as_second()),
         ]
     }
 }
 
+/// Says what has left a kept copy.
+pub fn cause(found: &Found<'_>) -> &'static str {
+    match (&found.copy.record, found.volume) {
+        (Some(Record::Deleted), _) | (None, None) => "deletion",
+        (Some(Record::Exported { .. }), _) | (None, Some(_)) => "move",
+        (Some(Record::Imported { .. }), _) => "failed move",
+        (Some(Record::Replaced), _) => "restore",
+    }
+}
+
+async fn early_deletions(client: &Client) -> Option<Vec<String>> {
+    let selector = format!("reason={DELETED_EARLY},involvedObject.kind=Node");
+    let events = api::collection_path("v1/events", "default");
+    let path = api::with_query(&events, &[("fieldSelector", &selector)]);
+
+    let list: ObjectList<Event> = timeout(TIMEOUT, api::get(client, &path)).await.ok()?.ok()?;
+    let messages = list.items.into_iter().filter_map(|event| event.message);
+    Some(messages.map(|message| format!("{message}.")).collect())
+}
+
 /// Returns what the user has to know before the node's machine is retired. The note is empty if the
 /// node has no volumes.
 pub async fn retirement_note(client: Result<Client>, node: &str) -> String {
-    let reading = async { Inventory::read(&client?).await };
+    let reading = async {
+        let holdings = timeout(TIMEOUT, Holdings::of_api(&client?)).await;
+        holdings.context("the API server does not answer")?
+    };
 
     let note = match reading.await {
         Ok(inventory) => match Volumes::in_use(&inventory).claims.get(node) {

@@ -1,86 +1,70 @@
-//! Removes the copies of a volume that a move has left behind: the old copy after a success, and
-//! the new copy after a failure.
+//! Disposes of the copies that a move or a restore has put out of use.
 //!
-//! Their nodes treat them like deleted volumes, and so keep them for a while unless the volume or
-//! its StorageClass forbids that.
+//! Their nodes set most of them aside unasked. These requests are for a volume whose data must be
+//! gone at once, for a node that could write no record, and for a person's choice.
 
-use anyhow::{Result, anyhow};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::api::storage::v1::StorageClass;
-use kontiki_admin::api::{self, list};
-use kontiki_rules::local_volumes::{directory_of, forbids_keeping};
+use kontiki_admin::api::{self, Failure, list};
+use kontiki_rules::local_volumes::{Form, Verdict, forbids_keeping};
 use kube::Client;
 use serde_json::Value;
 
-use super::plan::{Plan, is_wanted};
-use crate::commands::inspect::status::volumes::{path_on, stored_everywhere};
+use super::plan::Plan;
+use crate::commands::inspect::status::volumes::holdings::{Found, Holdings, copy_path};
 
-/// A directory on a node that holds a copy of the volume.
-struct Location {
-    node: String,
-    directory: String,
-}
+/// How long a node may take to clean up after a pod that is gone from the API.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The nodes' answers to the question where the volume has copies.
-#[derive(Default)]
-struct Survey {
-    copies: Vec<Location>,
-    /// The failure of the last node that has not answered.
-    failure: Option<anyhow::Error>,
-}
-
-/// Only warns of a failure, because a leftover copy costs nothing but space.
-pub async fn remove(client: &Client, plan: &Plan) {
-    if let Err(error) = try_to_remove(client, plan).await {
-        eprintln!("A copy that is not in use may be left, until you repeat the command: {error:#}");
+/// Follows a move. Only warns of a failure, because a leftover copy costs nothing but space.
+///
+/// `attempt` is the directory into which this command has copied the volume, or has tried to.
+pub async fn remove(client: &Client, plan: &Plan, attempt: &str) {
+    if let Err(error) = try_to_remove(client, plan, attempt).await {
+        eprintln!("A copy that is not in use may be left; see `kontiki volume list`: {error:#}");
     }
 }
 
-async fn try_to_remove(client: &Client, plan: &Plan) -> Result<()> {
-    let Survey { copies, failure } = survey(client, plan).await?;
+async fn try_to_remove(client: &Client, plan: &Plan, attempt: &str) -> Result<()> {
+    let holdings = Holdings::read(client).await?;
+    let copies: Vec<Found<'_>> = holdings.copies_of(&plan.volume).collect();
+    // Without the copy in use, another may be the only one.
+    let Some(in_use) = copies.iter().find(|it| it.verdict == Verdict::InUse) else {
+        return Ok(());
+    };
+    let successor = &in_use.copy.name;
+    let keeps = may_keep(client, plan).await?;
 
-    // The volumes are read after the nodes. A directory that was listed, and is not wanted now,
-    // never will be.
+    // A node without a record cannot know what this command knows: which copy it has made obsolete.
+    let obsolete = if successor == attempt {
+        Some(plan.source_directory.as_str())
+    } else {
+        (*successor == plan.source_directory).then_some(attempt)
+    };
+    for found in &copies {
+        let is_plain = found.copy.form == Form::Plain;
+        let is_left = match found.verdict {
+            Verdict::Kept => is_plain || !keeps,
+            Verdict::Conflict(_) => {
+                let is_unrecorded = found.copy.record.is_none();
+                let may_decide = successor == attempt || found.answer.is_older;
+                is_plain && is_unrecorded && may_decide && obsolete == Some(&found.copy.name)
+            }
+            Verdict::InUse | Verdict::Arriving | Verdict::Unclaimed => false,
+        };
+        if is_left {
+            dismiss(client, found, successor, keeps).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn may_keep(client: &Client, plan: &Plan) -> Result<bool> {
     let volume: PersistentVolume = api::get(client, &plan.volume_path()).await?;
-    let is_in_use = |copy: &Location| directory_of(&volume) == Some(&copy.directory);
-
-    // After the restore of an older backup, another copy may be the only one.
-    if copies.iter().any(is_in_use) {
-        let kept_for = may_keep(client, &volume).await?.then(|| plan.claim_key());
-        let volumes: Vec<PersistentVolume> = list(client, "v1/persistentvolumes", "").await?;
-
-        for copy in &copies {
-            if !is_in_use(copy) && !is_wanted(&copy.directory, &volumes) {
-                delete(client, copy, kept_for.as_deref()).await?;
-            }
-        }
-    }
-    failure.map_or(Ok(()), Err)
-}
-
-async fn survey(client: &Client, plan: &Plan) -> Result<Survey> {
-    let nodes: Vec<Node> = list(client, "v1/nodes", "").await?;
-
-    let mut survey = Survey::default();
-    for (node, answer) in stored_everywhere(client, &nodes).await {
-        match answer {
-            Ok(stored) => {
-                let copies = stored
-                    .into_iter()
-                    .filter(|volume| volume.kept.is_none() && plan.names_copy(&volume.directory))
-                    .map(|volume| Location {
-                        node: node.clone(),
-                        directory: volume.directory,
-                    });
-                survey.copies.extend(copies);
-            }
-            Err(failure) => survey.failure = Some(anyhow!("node {node}: {failure}")),
-        }
-    }
-    Ok(survey)
-}
-
-async fn may_keep(client: &Client, volume: &PersistentVolume) -> Result<bool> {
     let class_name = volume
         .spec
         .as_ref()
@@ -95,12 +79,34 @@ async fn may_keep(client: &Client, volume: &PersistentVolume) -> Result<bool> {
     Ok(!is_forbidden)
 }
 
-/// The node keeps the copy in the name of the claim `kept_for`. Without a claim, it deletes the
-/// data at once.
-async fn delete(client: &Client, copy: &Location, kept_for: Option<&str>) -> Result<()> {
-    let path = format!("{}/{}", path_on(&copy.node), api::encoded(&copy.directory));
-    let path = api::with_query(&path, &[("keep", kept_for.unwrap_or_default())]);
+/// Tells the copy's node that the volume now is the directory `successor`. The node `keeps` the
+/// copy for a day, or deletes it at once.
+pub async fn dismiss(
+    client: &Client,
+    found: &Found<'_>,
+    successor: &str,
+    keeps: bool,
+) -> Result<(), Failure> {
+    let path = if found.answer.is_older {
+        let claim = found.claim().filter(|_| keeps).unwrap_or_default();
+        api::with_query(
+            &copy_path(found.node, &found.copy.name, ""),
+            &[("keep", claim)],
+        )
+    } else {
+        let query = [("successor", successor), ("keep", &keeps.to_string())];
+        api::with_query(&found.path("/dismiss"), &query)
+    };
 
-    api::send::<Value>(client, http::Request::delete(path), Vec::new()).await?;
-    Ok(())
+    let begun = Instant::now();
+    loop {
+        match api::send::<Value>(client, http::Request::delete(&path), Vec::new()).await {
+            Err(failure) if failure.code == Some(409) && begun.elapsed() < BUSY_TIMEOUT => {
+                tokio::time::sleep(BUSY_POLL_INTERVAL).await;
+            }
+            // The node has set the copy aside meanwhile.
+            Err(failure) if failure.code == Some(404) && keeps => return Ok(()),
+            answer => return answer.map(drop),
+        }
+    }
 }

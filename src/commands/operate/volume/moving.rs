@@ -1,4 +1,4 @@
-//! Carries out the move of a local volume.
+//! Switches a local volume to another copy: a new one for a move, or one that a node holds.
 //!
 //! An annotation on the PersistentVolume, the hold, keeps new pods from the volume for as long as
 //! this command renews it. The copy goes into a directory that no other attempt uses. One
@@ -13,19 +13,20 @@ use futures::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 use http::header::CONTENT_TYPE;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kontiki_admin::api::{self, Failure, list};
-use kontiki_admin::text::{print, size};
+use kontiki_admin::text::size;
 use kontiki_rules::annotations::VOLUME_USED;
 use kontiki_rules::local_volumes::{
-    COPY_PATH, CopyProgress, CopyRequest, HOSTNAME, MOVE, MOVE_EXPIRES, Move, directory_of,
+    ADOPT_PATH, AdoptRequest, COPY_PATH, CopyProgress, CopyRequest, HOSTNAME, LEFT_COPIES, MOVE,
+    MOVE_EXPIRES, MOVE_VERIFIED, Move, directory_of, left_copies, new_copy_name,
 };
 use kontiki_rules::text::escaped;
 use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::leftovers;
-use super::plan::{Plan, needs, node_name};
-use crate::commands::inspect::status::volumes::stored_on;
+use super::plan::{Origin, Plan, needs, node_name};
+use super::{leftovers, say};
+use crate::commands::inspect::status::volumes::holdings::Holdings;
 
 /// The hold is renewed three times within the time after which the controller ends a move.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
@@ -38,6 +39,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const LINE_BYTES_MAX: u64 = 1 << 20;
 /// How often a write is tried while it conflicts with the controller's writes.
 const WRITE_ATTEMPTS: usize = 10;
+/// Earlier copies are no longer listed in the volume. Their nodes delete them within a day.
+const LEFT_COPIES_MAX: usize = 8;
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 pub struct Mover {
@@ -51,9 +54,14 @@ impl Mover {
     pub fn new(client: Client, plan: Plan) -> Self {
         let hold = Move {
             node: plan.target.clone(),
-            directory: plan.new_directory(rand::random()),
+            directory: new_copy_name(&plan.volume, rand::random()),
         };
         Self { client, plan, hold }
+    }
+
+    /// The directory that the volume is after a successful run.
+    pub fn directory(&self) -> &str {
+        &self.hold.directory
     }
 
     pub async fn run(&self) -> Result<()> {
@@ -72,7 +80,7 @@ impl Mover {
                 Ok(())
             }
             (Err(error), Ok(false)) => {
-                leftovers::remove(&self.client, &self.plan).await;
+                self.remove_leftovers().await;
                 Err(error.context("the volume has not moved, and its pods can start again"))
             }
             (Err(error), Err(_)) => {
@@ -86,17 +94,34 @@ impl Mover {
         if let Err(error) = self.redirect_pods().await {
             eprintln!("The volume has moved, but: {error:#}");
         }
-        leftovers::remove(&self.client, &self.plan).await;
+        self.remove_leftovers().await;
+    }
+
+    /// A restore has its own list, which the user has seen.
+    async fn remove_leftovers(&self) {
+        if self.plan.origin == Origin::Copy {
+            leftovers::remove(&self.client, &self.plan, &self.hold.directory).await;
+        }
     }
 
     async fn copy_and_switch(&self) -> Result<()> {
         self.take_hold().await?;
         self.stop_pods().await?;
 
-        let stored = stored_on(&self.client, &self.plan.source).await?;
-        let has_data = stored
-            .iter()
-            .any(|volume| volume.directory == self.plan.source_directory && volume.kept.is_none());
+        if let Origin::Existing(copy) = &self.plan.origin {
+            let request = AdoptRequest {
+                volume: self.plan.volume.clone(),
+                copy: copy.clone(),
+            };
+            api::post::<Value>(&self.client, ADOPT_PATH, &request).await?;
+            return self.switch(true).await;
+        }
+
+        // A pod may have created the directory since the plan was made.
+        let source = Holdings::read_of(&self.client, &self.plan.source).await?;
+        let survey = &source.on(&self.plan.source)?.inventory.survey;
+        let directory = &self.plan.source_directory;
+        let has_data = survey.latest(directory).is_some() || survey.former.contains_key(directory);
         if has_data {
             self.copy().await?;
         }
@@ -135,7 +160,9 @@ impl Mover {
         let on_target = json!({"key": HOSTNAME, "operator": "In", "values": [plan.target_host]});
         let terms = json!([{"matchExpressions": [on_target]}]);
         let change = json!({
-            "metadata": {"annotations": {MOVE: null, MOVE_EXPIRES: null, VOLUME_USED: used}},
+            "metadata": {"annotations": {
+                MOVE: null, MOVE_EXPIRES: null, MOVE_VERIFIED: null, VOLUME_USED: used,
+            }},
             "spec": {
                 "local": {"path": path},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": terms}},
@@ -154,14 +181,25 @@ impl Mover {
                 plan.source,
                 plan.source_directory
             );
-            Ok(Some(change.clone()))
+
+            let mut left = left_copies(volume);
+            left.push(Move {
+                node: plan.source.clone(),
+                directory: plan.source_directory.clone(),
+            });
+            left.drain(..left.len().saturating_sub(LEFT_COPIES_MAX));
+
+            let mut change = change.clone();
+            change["metadata"]["annotations"][LEFT_COPIES] = json!(left).to_string().into();
+            Ok(Some(change))
         };
         self.update(decide).await.map(drop)
     }
 
     /// Ends the hold if this command still has it, and returns the volume.
     async fn release_hold(&self) -> Result<PersistentVolume> {
-        let release = json!({"metadata": {"annotations": {MOVE: null, MOVE_EXPIRES: null}}});
+        let annotations = json!({MOVE: null, MOVE_EXPIRES: null, MOVE_VERIFIED: null});
+        let release = json!({"metadata": {"annotations": annotations}});
         self.update(|volume| Ok(self.holds(volume).then(|| release.clone())))
             .await
     }
@@ -172,7 +210,7 @@ impl Mover {
 
     /// Deletes the claim's pods on the old node, and waits until they are gone.
     async fn stop_pods(&self) -> Result<()> {
-        let pods = self.stranded_pods().await?;
+        let pods = self.pods_with_old_copy().await?;
         for pod in &pods {
             self.delete_pod(pod).await?;
         }
@@ -196,13 +234,13 @@ impl Mover {
         Ok(())
     }
 
-    /// Lists the pods that need the claim, and are bound to another node than the target.
-    async fn stranded_pods(&self) -> Result<Vec<Pod>> {
+    /// Lists the pods that need the claim, and are bound to a node that may give them the old copy.
+    async fn pods_with_old_copy(&self) -> Result<Vec<Pod>> {
         let plan = &self.plan;
         let mut pods: Vec<Pod> = list(&self.client, "v1/pods", &plan.namespace).await?;
-        pods.retain(|pod| {
-            needs(pod, &plan.claim) && node_name(pod).is_some_and(|node| node != plan.target)
-        });
+        // A pod on the target cannot have the old copy, unless that is there too.
+        let has_old_copy = |node: &str| node != plan.target || node == plan.source;
+        pods.retain(|pod| needs(pod, &plan.claim) && node_name(pod).is_some_and(has_old_copy));
         Ok(pods)
     }
 
@@ -211,7 +249,9 @@ impl Mover {
 
         let request = http::Request::delete(self.pod_path(pod));
         let request = request.header(CONTENT_TYPE, "application/json");
-        let options = json!({"preconditions": {"uid": pod.uid()}}).to_string();
+        let grace_s = self.plan.forces_out(pod).then_some(0);
+        let options = json!({"preconditions": {"uid": pod.uid()}, "gracePeriodSeconds": grace_s});
+        let options = options.to_string();
 
         match api::send::<Value>(&self.client, request, options.into_bytes()).await {
             // The pod is gone, or a successor has its name.
@@ -281,8 +321,8 @@ impl Mover {
 
     async fn redirect_pods(&self) -> Result<()> {
         // The scheduler may have put a controller's new pod on the old node just as the move began.
-        for pod in self.stranded_pods().await? {
-            if !pod.owner_references().is_empty() {
+        for pod in self.pods_with_old_copy().await? {
+            if !pod.owner_references().is_empty() && node_name(&pod) != Some(&self.plan.target) {
                 self.delete_pod(&pod).await?;
             }
         }
@@ -334,8 +374,4 @@ async fn next_progress(lines: impl AsyncBufRead + Unpin) -> Option<CopyProgress>
 
     let read = timeout(SILENCE_MAX, limited.read_line(&mut line)).await;
     read.ok().and_then(|_| serde_json::from_str(&line).ok())
-}
-
-fn say(line: &str) {
-    print(format!("{}\n", escaped(line)));
 }

@@ -1,15 +1,25 @@
 //! Decides whether a local volume can move, and what that means for its pods. It does no I/O.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kontiki_admin::api;
 use kontiki_rules::affinity;
 use kontiki_rules::annotations::VOLUME_DIRECTORY;
-use kontiki_rules::local_volumes::{HOSTNAME, Move, directory_of, node_of};
-use kontiki_rules::text::escaped;
+use kontiki_rules::local_volumes::{HOSTNAME, Move, VolumeCopy, directory_of, host_of, node_of};
 use kube::ResourceExt as _;
 
-#[derive(Debug)]
+use crate::commands::inspect::status::report::NodeRow;
+
+/// Where the target gets the volume's data from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// From the source.
+    Copy,
+    /// From a copy that it holds, with this file name. The source need not be there any more.
+    Existing(String),
+}
+
+#[derive(Clone, Debug)]
 pub struct Plan {
     pub namespace: String,
     pub claim: String,
@@ -24,7 +34,10 @@ pub struct Plan {
     /// The directory in which the target has its volumes.
     pub target_parent: String,
     /// What the user has to know before the move.
-    notes: Vec<String>,
+    pub notes: Vec<String>,
+    pub origin: Origin,
+    /// The nodes that can confirm that a pod has stopped.
+    ready_nodes: Vec<String>,
 }
 
 impl Plan {
@@ -34,14 +47,24 @@ impl Plan {
         nodes: &[Node],
         pods: &[Pod],
         target: &str,
+        origin: Origin,
     ) -> Result<Self> {
         ensure_movable(claim, volume)?;
 
         let name = volume.name_any();
         let directory = directory_of(volume)
             .with_context(|| format!("{name} is not a volume of the built-in provisioner"))?;
-        let source = node_of(volume, nodes)
-            .with_context(|| format!("the node of the volume {name} is gone"))?;
+        ensure!(
+            VolumeCopy::plain(&name).is_some(),
+            "the name of the volume {name} must begin with pvc-, and have no dot"
+        );
+        let source = match (node_of(volume, nodes), &origin) {
+            (Some(source), _) => source.name_any(),
+            (None, Origin::Existing(_)) => host_of(volume).unwrap_or_default().to_owned(),
+            (None, Origin::Copy) => bail!(
+                "the node of the volume {name} is gone; `kontiki volume list` shows other copies"
+            ),
+        };
 
         let node = nodes
             .iter()
@@ -56,23 +79,40 @@ impl Plan {
             .get(HOSTNAME)
             .with_context(|| format!("node {target} has no label {HOSTNAME}"))?;
 
-        let users = pods.iter().filter(|pod| needs(pod, &claim.name_any()));
-        let mut notes: Vec<String> = users.flat_map(|pod| fate(pod, node)).collect();
-        if let Some(unfinished) = Move::of(volume) {
-            notes.push(format!("End the unfinished move to {}", unfinished.node));
-        }
-
-        Ok(Self {
+        let ready = nodes.iter().filter(|node| NodeRow::of(node).is_ready);
+        let mut plan = Self {
             namespace: claim.namespace().unwrap_or_default(),
             claim: claim.name_any(),
             volume: name,
-            source: source.name_any(),
+            source,
             source_directory: directory.to_owned(),
             target: target.to_owned(),
             target_host: host.clone(),
             target_parent: parent.clone(),
-            notes,
-        })
+            notes: Vec::new(),
+            origin,
+            ready_nodes: ready.map(Node::name_any).collect(),
+        };
+
+        for pod in pods.iter().filter(|pod| needs(pod, &claim.name_any())) {
+            plan.notes.extend(fate(pod, node));
+            if plan.forces_out(pod) {
+                let name = pod.name_any();
+                let note = format!("Not wait for {name} to stop, because its node is down");
+                plan.notes.push(note);
+            }
+        }
+        if let Some(unfinished) = Move::of(volume) {
+            let note = format!("End the unfinished move to {}", unfinished.node);
+            plan.notes.push(note);
+        }
+        Ok(plan)
+    }
+
+    /// Whether the pod is deleted by force. If it still runs, it writes to a copy that is given up.
+    pub fn forces_out(&self, pod: &Pod) -> bool {
+        let is_down = |node: &str| !self.ready_nodes.iter().any(|ready| ready == node);
+        self.origin != Origin::Copy && node_name(pod).is_some_and(is_down)
     }
 
     /// Returns the claim as `NAMESPACE/NAME`.
@@ -84,38 +124,13 @@ impl Plan {
         api::object_path("v1/persistentvolumes", "", &self.volume)
     }
 
-    /// Names the directory for one attempt to move the volume.
-    pub fn new_directory(&self, random: u32) -> String {
-        format!("{}-{random:08x}", self.volume)
-    }
-
-    /// Whether the directory has the name of a copy of the volume. An administrator chooses the
-    /// names of imported volumes, so `pvc-db` and `pvc-db2` may both exist.
-    pub fn names_copy(&self, directory: &str) -> bool {
-        let Some(suffix) = directory.strip_prefix(&self.volume) else {
-            return false;
-        };
-        let is_of_attempt = suffix
-            .strip_prefix('-')
-            .and_then(|digits| u32::from_str_radix(digits, 16).ok())
-            .is_some_and(|random| directory == self.new_directory(random));
-
-        suffix.is_empty() || is_of_attempt || directory == self.source_directory
-    }
-
-    /// Returns the steps that the user confirms.
-    pub fn text(&self) -> String {
+    /// Returns the steps of a move that the user confirms.
+    pub fn steps(&self) -> Vec<String> {
         let Self { source, target, .. } = self;
         let claim = self.claim_key();
         let last = format!("Move the volume of {claim} from {source} to {target}");
 
-        let steps: String = self
-            .notes
-            .iter()
-            .chain([&last])
-            .map(|step| format!("  - {}\n", escaped(step)))
-            .collect();
-        format!("This will:\n{steps}")
+        self.notes.iter().cloned().chain([last]).collect()
     }
 }
 
@@ -142,14 +157,6 @@ fn ensure_movable(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> R
         "the volume is ephemeral, so it ends with its pod"
     );
     Ok(())
-}
-
-/// Whether one of the volumes is in the directory, or is moving there.
-pub fn is_wanted(directory: &str, volumes: &[PersistentVolume]) -> bool {
-    volumes.iter().any(|volume| {
-        directory_of(volume) == Some(directory)
-            || Move::of(volume).is_some_and(|moving| moving.directory == directory)
-    })
 }
 
 /// Whether the pod has the claim, and has not ended.
@@ -193,7 +200,6 @@ fn fate(pod: &Pod, target: &Node) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_rules::local_volumes::MOVE;
     use serde_json::{Value, from_value, json};
 
     use super::*;
@@ -241,41 +247,8 @@ mod tests {
             &from_value::<Vec<Node>>(all["nodes"].take()).unwrap(),
             &[from_value(all["pod"].take()).unwrap()],
             "b",
+            Origin::Copy,
         )
-    }
-
-    #[test]
-    fn the_directory_of_a_volume_with_a_longer_name_is_no_copy() {
-        let plan = plan_with("/volume/spec/local/path", json!("/v/pvc-c_shop")).unwrap();
-
-        for directory in ["pvc-c", "pvc-c_shop", &plan.new_directory(7)] {
-            assert!(plan.names_copy(directory), "{directory}");
-        }
-        for directory in [
-            "pvc-c2",
-            "pvc-c-1",
-            "pvc-c-logs",
-            "pvc-c2-00000007",
-            "pvc-d",
-        ] {
-            assert!(!plan.names_copy(directory), "{directory}");
-        }
-    }
-
-    #[test]
-    fn a_directory_is_wanted_while_any_volume_is_in_it_or_moves_to_it() {
-        let moving = json!({"node": "b", "directory": "pvc-d-00000007"}).to_string();
-        let annotations =
-            json!({"pv.kubernetes.io/provisioned-by": "kontiki/local-path", MOVE: moving});
-        let volume = json!({
-            "metadata": {"name": "pvc-d", "annotations": annotations},
-            "spec": {"local": {"path": "/v/pvc-c-20260101"}},
-        });
-        let volumes = [from_value(volume).unwrap()];
-
-        assert!(is_wanted("pvc-c-20260101", &volumes));
-        assert!(is_wanted("pvc-d-00000007", &volumes));
-        assert!(!is_wanted("pvc-c", &volumes));
     }
 
     #[test]
@@ -284,7 +257,7 @@ mod tests {
             (
                 "/pod/metadata/name",
                 json!("p"),
-                "pod p\n  - Move the volume of shop/data from a to b",
+                "pod p\nMove the volume of shop/data from a to b",
             ),
             (
                 "/pod/metadata/ownerReferences",
@@ -299,7 +272,7 @@ mod tests {
         ];
 
         for (pointer, value, expected) in table {
-            let text = plan_with(pointer, value).unwrap().text();
+            let text = plan_with(pointer, value).unwrap().steps().join("\n");
             assert!(text.contains(expected), "{pointer}: {text}");
         }
     }

@@ -1,12 +1,15 @@
 use std::time::Duration;
 
 use expect_test::{Expect, expect};
+use kontiki_admin::text::size;
 use kontiki_store::cluster::join::ListedMember;
 use kontiki_store::ids::{LogIndex, MemberId};
 use kontiki_store::member::Overview;
 use serde_json::json;
 
+use super::servers::DAY_S;
 use super::*;
+use crate::commands::inspect::status::stall::Stall;
 use crate::commands::inspect::status::text;
 
 const NOW_S: i64 = 1_800_000_000;

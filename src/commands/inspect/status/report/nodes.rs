@@ -1,0 +1,150 @@
+//! The nodes in a report, and their problems.
+
+use k8s_openapi::api::core::v1::Node;
+use serde::{Deserialize, Serialize};
+
+use super::{Member, Problem, SKEW, warning};
+use crate::version::Version;
+
+/// Further ones are only counted.
+const NAMES_MAX: usize = 5;
+/// Conditions of a Node, and what it is short of.
+const PRESSURES: [(&str, &str); 3] = [
+    ("DiskPressure", "disk space"),
+    ("MemoryPressure", "memory"),
+    ("PIDPressure", "process IDs"),
+];
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeRow {
+    pub name: String,
+    pub address: Option<String>,
+    pub is_ready: bool,
+    /// The conditions among `DiskPressure`, `MemoryPressure` and `PIDPressure` that the node
+    /// reports.
+    pub pressures: Vec<String>,
+    /// `None` for another kubelet than Kontiki's.
+    pub release: Option<String>,
+}
+
+pub(super) fn unready(nodes: &[NodeRow]) -> Option<Problem> {
+    let names = listed(
+        nodes
+            .iter()
+            .filter(|node| !node.is_ready)
+            .map(|node| node.name.as_str()),
+    )?;
+    let remedy = "start the machine, or run `kontiki check` there; if it is lost, run `kubectl delete node NAME`";
+    Some(warning(
+        format!("nodes that are not ready: {names}"),
+        remedy,
+    ))
+}
+
+pub(super) fn under_pressure(nodes: &[NodeRow]) -> impl Iterator<Item = Problem> {
+    PRESSURES.into_iter().filter_map(|(condition, resource)| {
+        // The other conditions of a silent node are stale.
+        let short = nodes
+            .iter()
+            .filter(|node| node.is_ready && node.pressures.iter().any(|it| it == condition));
+        let names = listed(short.map(|node| node.name.as_str()))?;
+        Some(warning(
+            format!("nodes that evict pods for lack of {resource}: {names}"),
+            format!("free {resource} there"),
+        ))
+    })
+}
+
+pub(super) fn skew(
+    members: &[Member],
+    nodes: &[NodeRow],
+    installed: Option<&str>,
+) -> Option<Problem> {
+    let servers = members
+        .iter()
+        .filter_map(|member| Some((&member.name, member.release.as_ref()?)));
+    let mut all: Vec<_> = servers
+        .chain(
+            nodes
+                .iter()
+                .filter_map(|node| Some((&node.name, node.release.as_ref()?))),
+        )
+        .collect();
+
+    // This program may have been installed, but not started yet. Commits have no order, so it also
+    // wins among builds of the same release, by coming last.
+    let releases = all.iter().map(|(_, release)| release.as_str());
+    let newest = releases.chain(installed).max_by_key(|release| {
+        let version = Version::parse(release);
+        (version.release, version.commit.is_some())
+    })?;
+
+    let wanted = Version::parse(newest);
+    all.retain(|(_, release)| !Version::parse(release).matches(&wanted));
+    let are_older = all
+        .iter()
+        .all(|(_, release)| Version::parse(release).release < wanted.release);
+
+    all.sort();
+    all.dedup_by_key(|(name, _)| *name);
+    let names = listed(all.iter().map(|(name, _)| name.as_str()))?;
+    let message = if are_older {
+        format!("{SKEW}: a release before {newest} runs on {names}")
+    } else {
+        format!("{SKEW}: a build other than {newest} runs on {names}")
+    };
+    Some(warning(
+        message,
+        "install the new release there and restart it, one machine at a time",
+    ))
+}
+
+/// `None` for none.
+fn listed<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
+    let names: Vec<_> = names.collect();
+    let (shown, further) = names.split_at(names.len().min(NAMES_MAX));
+    let further = if further.is_empty() {
+        String::new()
+    } else {
+        format!(" and {} more", further.len())
+    };
+    (!shown.is_empty()).then(|| format!("{}{further}", shown.join(", ")))
+}
+
+impl NodeRow {
+    pub fn of(node: &Node) -> Self {
+        let status = node.status.as_ref();
+        let mut addresses = status
+            .and_then(|status| status.addresses.as_ref())
+            .into_iter()
+            .flatten();
+        let conditions = status
+            .and_then(|status| status.conditions.as_deref())
+            .unwrap_or_default();
+        let holds = |name: &str| {
+            conditions
+                .iter()
+                .any(|it| it.type_ == name && it.status == "True")
+        };
+        let runtime = status
+            .and_then(|status| status.node_info.as_ref())
+            .map(|info| &info.container_runtime_version);
+
+        Self {
+            name: node.metadata.name.clone().unwrap_or_default(),
+            address: addresses
+                .find(|address| address.type_ == "InternalIP")
+                .map(|address| address.address.clone()),
+            is_ready: holds("Ready"),
+            pressures: PRESSURES
+                .iter()
+                .filter(|(name, _)| holds(name))
+                .map(|(name, _)| (*name).to_owned())
+                .collect(),
+            release: runtime
+                .and_then(|runtime| runtime.strip_prefix(kontiki_rules::kubelet::AGENT_RUNTIME))
+                .map(str::to_owned),
+        }
+    }
+}
