@@ -16,3 +16,4 @@ mod lost_store;
 mod nodes;
 mod restarts;
 mod upgrade;
+mod volume_stories;

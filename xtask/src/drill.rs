@@ -1,4 +1,5 @@
-//! `cargo xtask drill` runs seeds of `tests/operations/drill.rs`, several at a time.
+//! `cargo xtask drill` runs seeds of `tests/operations/drill.rs`, several at a time. With
+//! `--volumes`, it runs those of `tests/operations/volume_stories.rs`.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -8,8 +9,9 @@ use crate::release;
 use crate::test::Selection;
 
 const TEST: &str = "e2e operations::drill::";
+const VOLUMES_TEST: &str = "e2e operations::volume_stories::";
 const SEEDS: Range<u64> = 0..40;
-const USAGE: &str = "usage: cargo xtask drill [--seed NUMBER | --seeds FIRST..END] [--steps STEP[@MACHINE],…] [--program COMMIT | --program FILE | --targets FILE]";
+const USAGE: &str = "usage: cargo xtask drill [--volumes] [--seed NUMBER | --seeds FIRST..END] [--steps STEP[@MACHINE],…] [--program COMMIT | --program FILE | --targets FILE]";
 
 struct Options<'a> {
     seeds: Range<u64>,
@@ -21,6 +23,10 @@ struct Options<'a> {
 }
 
 pub fn command(arguments: &[String]) -> Result<(), Failure> {
+    let (test, arguments) = match arguments {
+        [flag, rest @ ..] if flag == "--volumes" => (VOLUMES_TEST, rest),
+        _ => (TEST, arguments),
+    };
     let options = parse(arguments).ok_or_else(|| Failure::new(USAGE))?;
     // Some seeds upgrade from the latest release, which makes sense only for this tree's program.
     let (variable, program) = match options.program {
@@ -32,7 +38,7 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
     };
 
     let gaps = std::env::temp_dir().join(format!("xtask-drill-{}", std::process::id()));
-    let mut selection = Selection::matching(&[TEST])?
+    let mut selection = Selection::matching(&[test])?
         .with_variable(variable, program.path)
         .with_variable("KONTIKI_DRILL_GAPS", gaps.clone());
     if let Some(steps) = options.steps {

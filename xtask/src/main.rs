@@ -104,6 +104,7 @@ cargo xtask <command>
   defaults check that each flag, configuration field and enabled feature gate of Kubernetes has a verdict (needs Go)
   simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
            and --planted shows that it finds planted bugs; with --controllers first, controllers and scheduler instead;
+           with --volumes first, and --minutes or --seed, stories about local volumes on a model;
            with --api first, and --minutes or --seed, it checks what clients of API servers see under faults
   verify   run `kontiki bench verify` with all faults for an hour, on the store and then on the API; takes a program
            other than this tree's
@@ -112,7 +113,8 @@ cargo xtask <command>
   model-check      run spin on the model of Raft in which followers commit, and show that it finds planted bugs
   drill    put three machines through 40 seeds of accidents and operations, mended only with the printed remedies;
            takes --seed N, --seeds FIRST..END, --steps A,B, and --program with another program or commit;
-           --targets FILE runs an optimised program, and fails at the gaps that the product promises
+           --targets FILE runs an optimised program, and fails at the gaps that the product promises;
+           with --volumes first, it plays stories about local volumes instead
   flood [--minutes M | --seed N]  flood every port of a cluster as a client without credentials, for an hour, and check
                    its memory and that its users are served
   soak     churn pods and custom resources under faults for 36 minutes, or for --minutes M, and check that no resource

@@ -57,12 +57,18 @@ const SUITES: &[Suite] = &[
         "drill --steps death,large-packets-lost,trickle,hung-disk --targets RELEASE",
         PROGRAM,
     ),
+    suite("drill-volumes", "drill --volumes --seeds 0..20", PROGRAM),
     suite("soak", "soak --program RELEASE", PROGRAM),
     suite("model-check", "model-check", TREE),
     suite("simulate", "simulate --minutes 60", PROGRAM),
     suite(
         "simulate-controllers",
         "simulate --controllers --minutes 60",
+        PROGRAM,
+    ),
+    suite(
+        "simulate-volumes",
+        "simulate --volumes --minutes 30",
         PROGRAM,
     ),
     suite("simulate-api", "simulate --api --minutes 30", PROGRAM),

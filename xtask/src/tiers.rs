@@ -173,6 +173,7 @@ const GUARDS: &[&str] = &[
     "e2e operations::upgrade::failures::a_machine_returns_",
     "e2e operations::upgrade::failures::an_unfit_",
     "e2e operations::upgrade::rollout::an_interrupted_",
+    "e2e operations::volume_stories::",
     "e2e program::bench::verification_",
     "e2e program::bench_failover::verdicts::a_cluster_that_never_",
     "e2e program::verify::faults::only_a_power_loss_",

@@ -89,7 +89,10 @@ fn await_single_copy(lab: &Lab, at: usize) {
         lab.machines[at].kubectl("-n cargo get pvc data-db-0 -o jsonpath={.spec.volumeName}");
     let list = |machine: &Machine| machine.succeed(&format!("ls {DATA_DIR}/node-agent/volumes"));
     let is_copy = |name: &&str| {
-        name.starts_with(&volume) && !name.contains(".kept-") && !name.ends_with(".claim")
+        name.starts_with(&volume)
+            && ![".kept-", ".claim", ".record"]
+                .iter()
+                .any(|it| name.contains(it))
     };
 
     wait_for("one copy to be left", TIMEOUT, || {
