@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::changes::{Change, Disposal, Place, Refusal};
 pub use self::copy::{
-    DELETED_VOLUME_KEPT, Form, Record, VolumeCopy, is_named_after, new_copy_name, stem,
+    ClaimRequest, DELETED_VOLUME_KEPT, Form, Record, VolumeCopy, is_named_after, new_copy_name,
+    stem,
 };
 pub use self::survey::{Conflict, FormerAge, FormerCopy, Reference, Survey, Verdict};
 use crate::affinity;

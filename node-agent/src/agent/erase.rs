@@ -3,16 +3,20 @@
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
+use kontiki_rules::local_volumes::Verdict;
 use rustix::mount::{UnmountFlags, unmount};
 
 use crate::config::AgentConfig;
 use crate::io::machine::MOUNTINFO;
 use crate::io::removal::remove_tree;
+use crate::node::volume_keeper::references;
+use crate::volume::local::LocalVolumes;
 pub use crate::volume::local::describe as describe_volume;
 
 /// What an agent and its plugins create in the kubelet's directory. Seccomp profiles are the
@@ -24,6 +28,22 @@ const KUBELET_ENTRIES: [&str; 5] = [
     "device-plugins",
     "pod-resources",
 ];
+
+/// Judges the directories of local volumes, by their paths. `client` has the node's credentials.
+/// Returns `None` if the disk or the API gives no answer.
+pub async fn judge_volumes(
+    config: &AgentConfig,
+    client: &kube::Client,
+) -> Option<BTreeMap<PathBuf, Verdict>> {
+    let volumes = LocalVolumes::of(&config.files());
+    let listing = volumes.list().ok()?;
+    let references = references(client, &listing.copies).await.ok()?;
+    let survey = volumes.survey(listing, references, &|_| false).ok()?;
+
+    let copies = survey.copies.iter();
+    let verdicts = copies.map(|copy| (volumes.dir.join(copy.file_name()), survey.judge(copy)));
+    Some(verdicts.collect())
+}
 
 /// Unmounts the volumes of pods, and deletes the files that they have outside the data directory.
 /// Other programs may use the same directories, so the kubelet's is emptied only if the agent

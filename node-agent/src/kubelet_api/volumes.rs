@@ -195,7 +195,10 @@ async fn import(
         let mut input = BufReader::with_capacity(VOLUME_CHUNK_BYTES, input);
         let imported = volumes.import(&name, limit, &mut input, &|| !abandoned.is_cancelled());
         // The connection stays open until the result is sent.
-        (imported.map(|()| volumes.note_claim(&name, &claim)), input)
+        (
+            imported.map(|()| volumes.note_owner(&name, Some(&claim), None)),
+            input,
+        )
     });
 
     let line = |progress: CopyProgress| Ok::<_, Infallible>(format!("{}\n", json!(progress)));

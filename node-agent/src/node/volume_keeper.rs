@@ -6,31 +6,29 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
+mod room;
 mod sizes;
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::local_volumes::{
-    Change, Contents, DELETED_EARLY, Disposal, Form, Inventory, REFERENCES_PATH, Record, Reference,
-    Refusal, Size, Survey, VolumeCopy, new_copy_name, stem,
+    Change, Contents, Disposal, Form, Inventory, REFERENCES_PATH, Record, Reference, Refusal, Size,
+    Survey, VolumeCopy, new_copy_name, stem,
 };
 use kube::Client;
 use tokio::time::timeout;
 
 use self::sizes::Sizes;
-use crate::client::recorder::{Note, Recorder};
+use crate::client::outage::warn_unless_outage;
+use crate::client::recorder::Recorder;
 use crate::config::AgentConfig;
-use crate::eviction::threshold::{Resource, Signal};
+use crate::eviction::threshold::Resource;
 use crate::io::files::Files;
 use crate::io::spawn_blocking;
-use crate::limits::{
-    VOLUME_DISK_FREE_PERCENT_MIN, VOLUME_MEASURING_WAIT, VOLUME_REFERENCES_TIMEOUT,
-    VOLUME_SWEEP_INTERVAL,
-};
+use crate::limits::{VOLUME_MEASURING_WAIT, VOLUME_REFERENCES_TIMEOUT, VOLUME_SWEEP_INTERVAL};
 use crate::pod::driver::pod_table::PodTable;
 use crate::pod::driver::volumes::{is_mounted, pods_linking};
 use crate::volume::local::{DiskError, Listing, LocalError, LocalVolumes};
@@ -164,7 +162,7 @@ impl VolumeKeeper {
                 return keeper.remove_foreign(&survey, &name);
             };
             if let Some(claim) = kept_for.as_ref().filter(|_| !changes.is_empty()) {
-                keeper.volumes.note_claim(&name, claim);
+                keeper.volumes.note_owner(&name, Some(claim), None);
             }
 
             match keeper.volumes.apply(&changes) {
@@ -239,109 +237,6 @@ impl VolumeKeeper {
         self.purge().await
     }
 
-    /// Deletes one kept copy for lack of the resource. Returns whether it did.
-    pub(crate) async fn make_room(self: &Arc<Self>, resource: Resource) -> bool {
-        self.try_to_make_room(resource)
-            .await
-            .unwrap_or_else(|error| {
-                tracing::warn!(%error, "cannot delete a kept volume");
-                false
-            })
-    }
-
-    async fn try_to_make_room(self: &Arc<Self>, resource: Resource) -> Result<bool, KeeperError> {
-        let copies = self.list().await?.copies;
-        if copies.iter().all(|copy| copy.kept_until().is_none()) {
-            return Ok(false);
-        }
-        self.measure_all_kept(&copies).await;
-
-        let discard = move |keeper: &Self, survey: Survey| {
-            let weight = |copy: &VolumeCopy| {
-                let size = keeper.known_size(copy).unwrap_or_default();
-                match resource {
-                    Resource::Inodes => size.inodes,
-                    _ => size.bytes,
-                }
-            };
-            let Some(copy) = survey.expendable(weight) else {
-                return Ok(false);
-            };
-
-            keeper.apply(&[Change::Remove(copy.clone())])?;
-            keeper.report_early_deletion(copy);
-            Ok(true)
-        };
-        let is_discarded = self.with_survey(OlderServer::Refuse, discard).await?;
-        self.purge().await?;
-        Ok(is_discarded)
-    }
-
-    /// Tells the administrator through the Node, and the tenant in the claim's namespace.
-    fn report_early_deletion(&self, copy: &VolumeCopy) {
-        let node = &self.config.node_name;
-        let owner = copy.claim.as_deref().unwrap_or("an unknown claim");
-        let note = Note {
-            is_warning: true,
-            reason: DELETED_EARLY,
-            message: format!(
-                "Node {node} is short of disk space, and has deleted the kept volume {} of {owner}",
-                copy.name
-            ),
-            field_path: None,
-        };
-        tracing::warn!(
-            volume = copy.name,
-            claim = copy.claim,
-            "short of disk space: deleting a kept volume"
-        );
-
-        if let Some((namespace, name)) = owner.split_once('/') {
-            let claim = ObjectReference {
-                api_version: Some("v1".to_owned()),
-                kind: Some("PersistentVolumeClaim".to_owned()),
-                namespace: Some(namespace.to_owned()),
-                name: Some(name.to_owned()),
-                ..ObjectReference::default()
-            };
-            self.recorder.record_object(claim, note.clone());
-        }
-        self.recorder.record_node(node, note);
-    }
-
-    /// What the disk has beyond the thresholds at which the agent begins to delete.
-    fn room(&self) -> Option<Size> {
-        let disk = rustix::fs::statvfs(&self.volumes.dir).ok()?;
-        let data_dir = &self.config.data_dir;
-        let has_pods = self.volumes.shares_disk_with(data_dir);
-        let has_images = self.volumes.shares_disk_with(&data_dir.join("images"));
-
-        let reserved = |capacity: u64, of_pods: Signal, of_images: Signal| {
-            let signals = [(has_pods, of_pods), (has_images, of_images)];
-            let shared = signals.into_iter().filter(|(is_shared, _)| *is_shared);
-            let thresholds = &self.config.eviction_hard;
-            let usable = shared.map(|(_, it)| thresholds.usable(it, capacity.cast_signed()));
-            capacity - usable.min().map_or(capacity, i64::unsigned_abs)
-        };
-
-        let capacity = disk.f_blocks.saturating_mul(disk.f_frsize);
-        let mut reserved_bytes = reserved(capacity, Signal::NodeDisk, Signal::ImageDisk);
-        if !has_pods {
-            reserved_bytes = reserved_bytes.max(capacity / 100 * VOLUME_DISK_FREE_PERCENT_MIN);
-        }
-        let reserved_inodes = reserved(disk.f_files, Signal::NodeInodes, Signal::ImageInodes);
-
-        let available = disk.f_bavail.saturating_mul(disk.f_frsize);
-        Some(Size {
-            bytes: available.saturating_sub(reserved_bytes),
-            // Some file systems, such as btrfs, have no fixed number of inodes.
-            inodes: match disk.f_files {
-                0 => u64::MAX,
-                _ => disk.f_favail.saturating_sub(reserved_inodes),
-            },
-        })
-    }
-
     /// Sweeps at regular intervals. Never returns.
     pub(crate) async fn keep_sweeping(self: &Arc<Self>) {
         let mut settled_epoch = None;
@@ -351,7 +246,7 @@ impl VolumeKeeper {
             let failure = self.sweep(&mut settled_epoch).await.err();
             let failure = failure.map(|error| error.to_string());
             if failure.is_some() && failure != last_failure {
-                tracing::warn!(error = failure, "cannot look after the local volumes");
+                warn_unless_outage!(error = failure, "cannot look after the local volumes");
             }
             last_failure = failure;
             tokio::time::sleep(VOLUME_SWEEP_INTERVAL).await;
@@ -386,16 +281,6 @@ impl VolumeKeeper {
         purged
     }
 
-    /// Eviction does not watch a disk that has only volumes.
-    async fn is_own_disk_short(self: &Arc<Self>) -> Result<bool, KeeperError> {
-        let keeper = self.clone();
-        blocking(move || {
-            let is_own = !keeper.volumes.shares_disk_with(&keeper.config.data_dir);
-            Ok(is_own && keeper.room().is_some_and(|room| room.bytes == 0))
-        })
-        .await
-    }
-
     async fn purge(&self) -> Result<(), KeeperError> {
         let volumes = self.volumes.clone();
         blocking(move || Ok(volumes.purge()?)).await
@@ -409,7 +294,7 @@ impl VolumeKeeper {
     ) -> Result<T, KeeperError> {
         let turn = self.turn.clone().lock_owned().await;
         let listing = self.list().await?;
-        let references = match self.references(&listing.copies).await {
+        let references = match references(&self.client, &listing.copies).await {
             Err(KeeperError::OlderServer) if older_server == OlderServer::Trust => Vec::new(),
             answer => answer?,
         };
@@ -423,29 +308,6 @@ impl VolumeKeeper {
             work(&keeper, survey)
         })
         .await
-    }
-
-    async fn references(&self, copies: &[VolumeCopy]) -> Result<Vec<Reference>, KeeperError> {
-        let mut names: Vec<&str> = copies.iter().map(|copy| copy.name.as_str()).collect();
-        names.extend(copies.iter().filter_map(|copy| match &copy.record {
-            Some(Record::Exported { to, .. }) => Some(to.directory.as_str()),
-            _ => None,
-        }));
-
-        let body = serde_json::json!(names).to_string().into_bytes();
-        let request = http::Request::post(REFERENCES_PATH).body(body);
-        let asking = self
-            .client
-            .request(request.expect("invariant: the path is valid"));
-
-        match timeout(VOLUME_REFERENCES_TIMEOUT, asking).await {
-            Ok(Ok(references)) => Ok(references),
-            Ok(Err(kube::Error::Api(status))) if matches!(status.code, 403 | 404) => {
-                Err(KeeperError::OlderServer)
-            }
-            Ok(Err(error)) => Err(KeeperError::Api(error.to_string())),
-            Err(_) => Err(KeeperError::Api("none answers in time".to_owned())),
-        }
     }
 
     fn apply(&self, changes: &[Change]) -> Result<(), KeeperError> {
@@ -468,6 +330,31 @@ impl VolumeKeeper {
             Some(uid) => Err(KeeperError::Busy(uid)),
             None => Ok(()),
         }
+    }
+}
+
+/// Asks an API server which volumes concern these copies, and which else are on the node.
+pub(crate) async fn references(
+    client: &Client,
+    copies: &[VolumeCopy],
+) -> Result<Vec<Reference>, KeeperError> {
+    let mut names: Vec<&str> = copies.iter().map(|copy| copy.name.as_str()).collect();
+    names.extend(copies.iter().filter_map(|copy| match &copy.record {
+        Some(Record::Exported { to, .. }) => Some(to.directory.as_str()),
+        _ => None,
+    }));
+
+    let body = serde_json::json!(names).to_string().into_bytes();
+    let request = http::Request::post(REFERENCES_PATH).body(body);
+    let asking = client.request(request.expect("invariant: the path is valid"));
+
+    match timeout(VOLUME_REFERENCES_TIMEOUT, asking).await {
+        Ok(Ok(references)) => Ok(references),
+        Ok(Err(kube::Error::Api(status))) if matches!(status.code, 403 | 404) => {
+            Err(KeeperError::OlderServer)
+        }
+        Ok(Err(error)) => Err(KeeperError::Api(error.to_string())),
+        Err(_) => Err(KeeperError::Api("none answers in time".to_owned())),
     }
 }
 

@@ -23,7 +23,7 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_data_dir::durable;
 use kontiki_data_dir::identity::ClusterIdentity;
 use kontiki_rules::local_volumes::{
-    Change, Form, Place, Record, Reference, Refusal, Survey, VolumeCopy,
+    Change, ClaimRequest, Form, Place, Record, Reference, Refusal, Survey, VolumeCopy,
 };
 use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, Mode, RenameFlags, flock};
@@ -36,6 +36,8 @@ use crate::limits::VOLUME_NOTE_BYTES_MAX;
 
 /// Ends the name of the file that tells people which claim a volume belongs to.
 const CLAIM_NOTE: &str = ".claim";
+/// Ends the name of the file with a [`ClaimRequest`].
+const REQUEST_NOTE: &str = ".request";
 /// Ends the name of the file with a [`Record`].
 const RECORD: &str = ".record";
 
@@ -85,6 +87,8 @@ impl LocalVolumes {
             let record = self.note(&copy.name, RECORD);
             copy.record = record.and_then(|text| serde_json::from_str(&text).ok());
             copy.claim = self.note(&copy.name, CLAIM_NOTE);
+            let request = self.note(&copy.name, REQUEST_NOTE);
+            copy.request = request.and_then(|text| serde_json::from_str(&text).ok());
         }
         Ok(Listing {
             copies,
@@ -155,9 +159,7 @@ impl LocalVolumes {
         if is_new {
             disk_identity::check(&self.dir, true)?;
         }
-        if let Some(claim) = &volume.claim {
-            self.note_claim(name, claim);
-        }
+        self.note_owner(name, volume.claim.as_deref(), volume.request.as_ref());
         Ok(self.dir.join(name))
     }
 
@@ -169,8 +171,8 @@ impl LocalVolumes {
             }
             Change::Record(name, record) => self.record(name, record.as_ref()),
             Change::Rename { from, to } => {
-                if let Some(claim) = from.claim.as_ref().filter(|_| from.name != to.name) {
-                    self.note_claim(&to.name, claim);
+                if from.name != to.name {
+                    self.note_owner(&to.name, from.claim.as_deref(), from.request.as_ref());
                 }
                 self.rename(from, to)?;
                 self.forget(&from.name)
@@ -201,18 +203,29 @@ impl LocalVolumes {
         Ok(())
     }
 
-    /// Notes the claim for people. Nothing depends on the note, so a failure is only logged.
-    pub(crate) fn note_claim(&self, name: &str, claim: &str) {
-        if VolumeCopy::plain(name).is_none()
-            || self.note(name, CLAIM_NOTE).as_deref() == Some(claim)
-        {
-            return;
-        }
-        let file = format!("{name}{CLAIM_NOTE}");
-        let written = Directory::open(&self.dir)
-            .and_then(|dir| dir.write_file(file.as_ref(), claim.as_bytes(), 0o600));
-        if let Err(error) = written {
-            tracing::debug!(volume = name, %error, "cannot note the claim of a volume");
+    /// Notes whose the copy is, for `kontiki volume`. No verdict depends on these notes, so a failure
+    /// is only logged.
+    pub(crate) fn note_owner(
+        &self,
+        name: &str,
+        claim: Option<&str>,
+        request: Option<&ClaimRequest>,
+    ) {
+        let request = request.map(|it| serde_json::json!(it).to_string());
+
+        for (suffix, text) in [(CLAIM_NOTE, claim), (REQUEST_NOTE, request.as_deref())] {
+            let is_news =
+                VolumeCopy::plain(name).is_some() && self.note(name, suffix).as_deref() != text;
+            let Some(text) = text.filter(|_| is_news) else {
+                continue;
+            };
+
+            let file = format!("{name}{suffix}");
+            let written = Directory::open(&self.dir)
+                .and_then(|dir| dir.write_file(file.as_ref(), text.as_bytes(), 0o600));
+            if let Err(error) = written {
+                tracing::debug!(volume = name, %error, "cannot note the claim of a volume");
+            }
         }
     }
 
@@ -230,7 +243,9 @@ impl LocalVolumes {
         }
         let dir = Directory::open(&self.dir)?;
         let remove = |suffix| dir.remove(format!("{name}{suffix}").as_ref());
-        [RECORD, CLAIM_NOTE].into_iter().try_for_each(remove)
+        [RECORD, CLAIM_NOTE, REQUEST_NOTE]
+            .into_iter()
+            .try_for_each(remove)
     }
 
     pub(crate) fn shares_disk_with(&self, other: &Path) -> bool {

@@ -7,6 +7,7 @@
 mod contents;
 mod leave;
 mod stop;
+mod volumes;
 
 use std::ffi::OsStr;
 use std::fs;
@@ -23,6 +24,7 @@ use kontiki_store::wal;
 
 use self::contents::Contents;
 use self::leave::Leaving;
+use self::volumes::Verdicts;
 use crate::commands::run::node_agent::footprint;
 use crate::commands::run::node_agent::footprint::Footprint;
 use crate::commands::run::server::founding;
@@ -137,10 +139,18 @@ impl Arguments {
             _ => None,
         };
 
+        let verdicts = match found.agent.as_ref().zip(footprint) {
+            Some((dir, footprint)) if !self.keep_data => {
+                Verdicts::ask(&footprint.config(dir)).await
+            }
+            _ => Verdicts::default(),
+        };
+
         if let Some(data_dir) = found.server.clone() {
             local::Server { data_dir }.announce();
         }
-        self.confirm.ask(&self.plan(found, leaving.as_ref()))?;
+        self.confirm
+            .ask(&self.plan(found, leaving.as_ref(), &verdicts))?;
 
         // Leaving goes through this machine's server, so that stops only afterwards.
         if let Some(leaving) = &leaving {
@@ -212,7 +222,7 @@ impl Arguments {
         }
     }
 
-    fn plan(&self, found: &Found, leaving: Option<&Leaving>) -> String {
+    fn plan(&self, found: &Found, leaving: Option<&Leaving>, verdicts: &Verdicts) -> String {
         let mut steps = Vec::from_iter(leaving.map(Leaving::plan));
         steps.push("Stop Kontiki on this machine".to_owned());
 
@@ -227,9 +237,7 @@ impl Arguments {
                     "Delete the node's files in {}, with images and the logs of pods",
                     dir.display()
                 ));
-                let volumes = volumes
-                    .iter()
-                    .filter_map(|path| erase::describe_volume(path));
+                let volumes = volumes.iter().filter_map(|path| verdicts.describe(path));
                 steps.extend(listed(
                     &volumes.collect::<Vec<_>>(),
                     |volume| format!("DELETE THE VOLUME {volume}"),

@@ -199,7 +199,8 @@ fn a_kept_volume_goes_before_a_pod_is_evicted() {
     await_kept(true);
     let plan = text(&machine.run("kontiki reset").stdout);
     assert!(
-        plan.contains("of the claim default/stays") && plan.contains("former claim default/gone"),
+        plan.contains("of the claim default/stays, WHICH IS IN USE")
+            && plan.contains("former claim default/gone, which is kept"),
         "{plan}"
     );
 
@@ -209,6 +210,10 @@ fn a_kept_volume_goes_before_a_pod_is_evicted() {
         "fallocate -l $(({free} - 80))M /var/lib/kontiki/filler"
     ));
     await_kept(false);
+    wait_for("status to report the early deletion", TIMEOUT, || {
+        let status = text(&machine.run("kontiki status").stdout);
+        status.contains("has deleted the kept volume").then_some(())
+    });
     assert_eq!(
         machine.kubectl("exec deployment/stays -- cat /data/starts"),
         "x"

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use super::super::history::{run, words};
 use super::kept::{application, await_starts};
-use crate::support::dev::Dev;
-use crate::support::succeed;
+use crate::support::dev::{Dev, TIMEOUT};
+use crate::support::{succeed, wait_for};
 
 const FILL: &str = "cd /data && mkdir d && dd if=/dev/urandom of=d/file bs=1M count=8 seek=1000 2>&1 && \
                     chown 12:34 d/file && chmod 4750 d/file && ln d/file same && ln -s /etc outside && mkfifo fifo";
@@ -55,6 +55,8 @@ fn an_administrator_moves_a_volume_and_a_failure_leaves_it_in_use() {
     let elsewhere = r#"-p={"spec":{"local":{"path":"/etc"}}}"#;
     let refusal = kubectl.refused(&["patch", &volume, elsewhere]);
     assert!(refusal.contains("immutable"), "{refusal}");
+    a_patcher_cannot_begin_a_move(&dev, &volume);
+    a_node_that_cannot_run_the_pod_is_refused(&dev, &line, target);
     await_starts(&kubectl, "db", "x");
 
     // A mount point in the volume fails the copy.
@@ -77,8 +79,15 @@ fn an_administrator_moves_a_volume_and_a_failure_leaves_it_in_use() {
     kubectl.run(&words(
         "create clusterrolebinding cat --clusterrole=cluster-admin --user=cat",
     ));
+    kubectl.run(&words("create pdb db --selector=app=db --min-available=1"));
     let said = run(&dev.kubeconfig_of("cat"), &line).unwrap();
-    assert!(said.contains("Copied and verified"), "{said}");
+    for expected in [
+        "BREAK THE DISRUPTION BUDGET db",
+        "Copied and verified",
+        "runs.",
+    ] {
+        assert!(said.contains(expected), "{said}");
+    }
     await_starts(&kubectl, "db", "xxx");
     assert_eq!(node(), target);
     assert_eq!(in_pod(LIST), files);
@@ -97,7 +106,45 @@ fn an_administrator_moves_a_volume_and_a_failure_leaves_it_in_use() {
     run(admin, "undo pvc/db --yes").unwrap();
     run(admin, "undo deployment/db --yes").unwrap();
     await_starts(&kubectl, "db", "xxxx");
+
+    // Data that must be gone at once also goes from the node that the volume has left.
+    assert!(run(admin, "volume list").unwrap().contains("after move"));
+    kubectl.run(&words(
+        "annotate storageclass/local-path kontiki/keep-deleted=false",
+    ));
+    kubectl.run(&words("delete deployment/db pvc/db"));
+    wait_for("all copies to be deleted", TIMEOUT, || {
+        let list = run(admin, "volume list").unwrap();
+        list.contains("Found no local volumes").then_some(())
+    });
     dev.stop();
+}
+
+/// CSI sidecars have this right.
+fn a_patcher_cannot_begin_a_move(dev: &Dev, volume: &str) {
+    let kubectl = dev.kubectl();
+    kubectl.run(&words(
+        "create clusterrole patch --verb=get,patch --resource=pv",
+    ));
+    kubectl.run(&words(
+        "create clusterrolebinding dan --clusterrole=patch --user=dan",
+    ));
+
+    kubectl.run(&["--as=dan", "annotate", volume, "note=1"]);
+    let refusal = kubectl.refused(&["--as=dan", "annotate", volume, "kontiki/move={}"]);
+    assert!(refusal.contains("/kontiki/v1/volumes/copy"), "{refusal}");
+}
+
+fn a_node_that_cannot_run_the_pod_is_refused(dev: &Dev, line: &str, target: &str) {
+    let kubectl = dev.kubectl();
+    kubectl.run(&["taint", "node", target, "gpu:NoSchedule"]);
+    let refusal = run(dev.kubeconfig(), line).unwrap_err();
+    kubectl.run(&["taint", "node", target, "gpu-"]);
+
+    assert!(
+        refusal.contains("has the taint gpu") && !refusal.contains("Stopping"),
+        "{refusal}"
+    );
 }
 
 /// Tries the command `line` and the routes behind it as a namespace's administrator, as a reader of

@@ -90,7 +90,7 @@ fn await_single_copy(lab: &Lab, at: usize) {
     let list = |machine: &Machine| machine.succeed(&format!("ls {DATA_DIR}/node-agent/volumes"));
     let is_copy = |name: &&str| {
         name.starts_with(&volume)
-            && ![".kept-", ".claim", ".record"]
+            && ![".kept-", ".claim", ".record", ".request"]
                 .iter()
                 .any(|it| name.contains(it))
     };

@@ -225,7 +225,13 @@ impl Survey {
             new_name.clone_into(&mut to.name);
         }
 
-        let mut changes = vec![record(&to, Some(Record::Replaced))];
+        // The record of the move that has replaced the copy says more.
+        let has_moved =
+            matches!(&copy.record, Some(Record::Exported { to, .. }) if to.directory == successor);
+        let mut changes = Vec::new();
+        if !has_moved || to.name != copy.name {
+            changes.push(record(&to, Some(Record::Replaced)));
+        }
         if to.file_name() != file_name {
             let from = copy.clone();
             changes.push(Change::Rename { from, to });

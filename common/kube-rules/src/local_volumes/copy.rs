@@ -23,6 +23,17 @@ pub struct VolumeCopy {
     pub record: Option<Record>,
     /// The claim as `NAMESPACE/NAME`. It gives nobody a right to the copy.
     pub claim: Option<String>,
+    pub request: Option<ClaimRequest>,
+}
+
+/// What a claim has asked for. A claim that is created again needs the same, because its manifest
+/// can neither shrink it nor change its class.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ClaimRequest {
+    pub size: String,
+    pub access_modes: Vec<String>,
+    pub class: String,
 }
 
 /// The suffix of a directory's name. A change is one rename, which needs no free space.
@@ -73,6 +84,7 @@ impl VolumeCopy {
             form,
             record: None,
             claim: None,
+            request: None,
         };
         (is_own && copy.file_name() == file_name).then_some(copy)
     }

@@ -11,7 +11,8 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Form, Move, Record, VolumeCopy, annotation, claim_of, directory_of, host_of, is_named_after,
+    ClaimRequest, Form, Move, Record, VolumeCopy, annotation, claim_of, directory_of, host_of,
+    is_named_after,
 };
 use crate::annotations::VOLUME_USED;
 
@@ -35,6 +36,7 @@ pub struct Reference {
     pub volume: String,
     /// The claim as `NAMESPACE/NAME`.
     pub claim: Option<String>,
+    pub request: Option<ClaimRequest>,
     /// The path as it was when the volume was made or moved. The data directory may have changed
     /// since, so only its last part counts.
     pub path: String,
@@ -105,10 +107,16 @@ impl Reference {
         let provisioned = directory_of(volume);
         let phase = volume.status.as_ref().and_then(|it| it.phase.as_deref());
         let policy = spec.persistent_volume_reclaim_policy.as_deref();
+        let size = spec.capacity.as_ref().and_then(|it| it.get("storage"));
 
         Some(Self {
             volume: volume.metadata.name.clone()?,
             claim: claim_of(volume),
+            request: size.map(|size| ClaimRequest {
+                size: size.0.clone(),
+                access_modes: spec.access_modes.clone().unwrap_or_default(),
+                class: spec.storage_class_name.clone().unwrap_or_default(),
+            }),
             path: path.trim_end_matches('/').to_owned(),
             host: host_of(volume).map(str::to_owned),
             is_here,

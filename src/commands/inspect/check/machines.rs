@@ -36,7 +36,7 @@ pub struct Measured {
 }
 
 /// A machine's name, and how to call it.
-type Target = (String, kube::Config);
+pub type Target = (String, kube::Config);
 
 impl Directories {
     /// `dir` is that of an agent, a server or `kontiki up`.
@@ -118,7 +118,7 @@ pub fn agent_url(node: &Node) -> Option<(String, http::Uri)> {
     Some((name, format!("https://{address}").parse().ok()?))
 }
 
-async fn targets_of_agent(credentials: &Path) -> Result<Vec<Target>> {
+pub async fn targets_of_agent(credentials: &Path) -> Result<Vec<Target>> {
     let kubeconfig = Source::at(Some(credentials)).choose()?;
     let mut config = kubeconfig.config().await?;
     config.tls_server_name = Some(API_SERVER_NAME.to_owned());

@@ -6,7 +6,7 @@ use anyhow::Result;
 use futures::StreamExt as _;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::text::{age, print, size, titled_table};
-use kontiki_rules::local_volumes::{Contents, Verdict};
+use kontiki_rules::local_volumes::{Conflict, Contents, FormerAge, Verdict};
 use kontiki_rules::text::escaped;
 use kube::Client;
 use tokio::time::{Instant, timeout_at};
@@ -30,11 +30,14 @@ const HEADINGS: [&str; 7] = [
 /// Lists the copies of one namespace, or of all.
 pub async fn run(client: &Client, namespace: Option<&str>) -> Result<()> {
     let holdings = Holdings::read(client).await?;
-    let is_wanted = |found: &Found<'_>| {
-        let own = found.claim().and_then(|claim| claim.split_once('/'));
+    let is_wanted = |claim: Option<&str>| {
+        let own = claim.and_then(|claim| claim.split_once('/'));
         namespace.is_none() || own.map(|(namespace, _)| namespace) == namespace
     };
-    let mut copies: Vec<Found<'_>> = holdings.copies().filter(is_wanted).collect();
+    let mut copies: Vec<Found<'_>> = holdings
+        .copies()
+        .filter(|it| is_wanted(it.claim()))
+        .collect();
     copies.sort_by(|one, other| one.claim().cmp(&other.claim()));
 
     let deadline = Instant::now() + MEASURING_TIMEOUT;
@@ -43,7 +46,8 @@ pub async fn run(client: &Client, namespace: Option<&str>) -> Result<()> {
         row(&holdings, found, contents.ok().and_then(Result::ok))
     };
     let rows = futures::stream::iter(copies.iter().map(row)).buffered(MEASURED_AT_ONCE);
-    let rows: Vec<[String; 7]> = rows.collect().await;
+    let mut rows: Vec<[String; 7]> = rows.collect().await;
+    rows.extend(former_rows(&holdings).filter(|[claim, ..]| is_wanted(Some(claim))));
 
     if rows.is_empty() {
         print("Found no local volumes.\n");
@@ -91,9 +95,27 @@ fn row(holdings: &Holdings, found: &Found<'_>, contents: Option<Contents>) -> [S
     ]
 }
 
+/// The copies that count, although they lie in a former data directory.
+fn former_rows(holdings: &Holdings) -> impl Iterator<Item = [String; 7]> {
+    holdings.answered().flat_map(|(node, answer)| {
+        let survey = &answer.inventory.survey;
+        survey.former.iter().filter_map(move |(name, former)| {
+            let state = match former.age {
+                FormerAge::Stale => return None,
+                FormerAge::Newer => "in conflict, and newer",
+                FormerAge::Current => "in use",
+            };
+            let volume = survey.references.iter().find(|it| it.names(name));
+            let claim = volume.and_then(|it| it.claim.as_deref()).unwrap_or("-");
+            Some([claim, node, &former.path, "-", "-", state, "-"].map(str::to_owned))
+        })
+    })
+}
+
 fn command(holdings: &Holdings, found: &Found<'_>) -> Option<String> {
     match found.verdict {
-        Verdict::Arriving => None,
+        // The warning below the table has the remedy, which keeps the newer copy.
+        Verdict::Arriving | Verdict::Conflict(Conflict::Former) => None,
         Verdict::InUse => {
             let mut copies = holdings.copies_of(&found.volume?.volume);
             if copies.any(|other| other.is_in_conflict()) {

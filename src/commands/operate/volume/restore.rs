@@ -10,8 +10,8 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kontiki_admin::api::{self, Failure, list};
 use kontiki_rules::annotations::{VOLUME_DIRECTORY, VOLUME_USED};
 use kontiki_rules::local_volumes::{
-    Form, FormerAge, HOSTNAME, PROVISIONED_BY, PROVISIONER, Record, Verdict, claim_of, host_of,
-    stem,
+    ClaimRequest, Form, FormerAge, HOSTNAME, PROVISIONED_BY, PROVISIONER, Record, Verdict,
+    claim_of, host_of, stem,
 };
 use kube::{Client, ResourceExt as _};
 use serde::de::DeserializeOwned;
@@ -109,8 +109,9 @@ impl<'a> Restoration<'a> {
                 steps.push(format!("Create the namespace {}", self.namespace));
             }
             if self.claim.is_none() {
+                let ClaimRequest { size, class, .. } = self.request(client).await?;
                 steps.push(format!(
-                    "Create the claim {key}, in the class {DEFAULT_CLASS}"
+                    "Create the claim {key}, with {size} of the class {class}"
                 ));
             }
             steps.push(format!("Create the volume {}", self.volume_name));
@@ -140,6 +141,16 @@ impl<'a> Restoration<'a> {
             steps.push(format!(
                 "Let whoever has the namespace {namespace} now read these files"
             ));
+        }
+        let former = self
+            .chosen
+            .answer
+            .inventory
+            .survey
+            .former
+            .get(&self.chosen.copy.name);
+        if let Some(newer) = former.filter(|it| it.age == FormerAge::Newer) {
+            steps.push(format!("SET ASIDE THE NEWER COPY {}", newer.path));
         }
         let dismiss = |it: Found<'_>| format!("Set {} aside, AND DELETE IT IN A DAY", it.address());
         steps.extend(self.rivals().map(dismiss));
@@ -275,8 +286,7 @@ impl<'a> Restoration<'a> {
         let claim = match &self.claim {
             Some(claim) => claim.clone(),
             None => {
-                let bytes = self.chosen.contents(client).await?.size.bytes;
-                let object = self.new_claim(bytes / GIB + 1);
+                let object = self.new_claim(&self.request(client).await?);
                 serde_json::from_value(create(CLAIMS, &self.namespace, object).await?)?
             }
         };
@@ -284,13 +294,27 @@ impl<'a> Restoration<'a> {
         Ok(())
     }
 
-    fn new_claim(&self, size_gib: u64) -> Value {
+    /// What the claim had asked for. Release 0.5.0 has not noted that.
+    async fn request(&self, client: &Client) -> Result<ClaimRequest, Failure> {
+        if let Some(request) = &self.chosen.copy.request {
+            return Ok(request.clone());
+        }
+
+        let bytes = self.chosen.contents(client).await?.size.bytes;
+        Ok(ClaimRequest {
+            size: format!("{}Gi", bytes / GIB + 1),
+            access_modes: vec!["ReadWriteOnce".to_owned()],
+            class: DEFAULT_CLASS.to_owned(),
+        })
+    }
+
+    fn new_claim(&self, request: &ClaimRequest) -> Value {
         json!({
             "metadata": {"name": self.claim_name},
             "spec": {
-                "accessModes": ["ReadWriteOnce"],
-                "resources": {"requests": {"storage": format!("{size_gib}Gi")}},
-                "storageClassName": DEFAULT_CLASS,
+                "accessModes": request.access_modes,
+                "resources": {"requests": {"storage": request.size}},
+                "storageClassName": request.class,
                 "volumeName": self.volume_name,
             },
         })

@@ -157,6 +157,7 @@ impl Holdings {
                 form: since.map_or(Form::Plain, Form::Kept),
                 record: None,
                 claim: volume.claim,
+                request: None,
             };
             let bytes = volume.kept.and_then(|kept| kept.bytes);
             inventory
