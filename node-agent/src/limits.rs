@@ -193,8 +193,8 @@ pub(crate) const VOLUME_MEASURING_WAIT: Duration = Duration::from_millis(500);
 pub(crate) const VOLUME_SIZE_KEPT: Duration = Duration::from_secs(2);
 /// How long an API server gets to say who names the node's volumes. Then nothing is changed.
 pub(crate) const VOLUME_REFERENCES_TIMEOUT: Duration = Duration::from_secs(5);
-/// More than the note of a volume's claim, or its record.
-pub(crate) const VOLUME_NOTE_BYTES_MAX: u64 = 1024;
+/// More than any note about a volume, or its record.
+pub(crate) const VOLUME_NOTE_BYTES_MAX: u64 = 4096;
 /// Directories in directories of a volume that moves. A deeper one fails the move.
 pub(crate) const MOVED_DEPTH_MAX: usize = 256;
 /// The piece in which a volume is read and sent. A multiple of the block size.

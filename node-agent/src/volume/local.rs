@@ -38,6 +38,8 @@ use crate::limits::VOLUME_NOTE_BYTES_MAX;
 const CLAIM_NOTE: &str = ".claim";
 /// Ends the name of the file with a [`ClaimRequest`].
 const REQUEST_NOTE: &str = ".request";
+/// Ends the name of the file with the path at which the copy was last put into use.
+const HOME_NOTE: &str = ".home";
 /// Ends the name of the file with a [`Record`].
 const RECORD: &str = ".record";
 
@@ -120,9 +122,12 @@ impl LocalVolumes {
 
         let mut found = Vec::new();
         for path in paths.iter().filter(|it| it.parent() != Some(&self.dir)) {
-            let name = path.file_name().unwrap_or_default();
-            let former = former::compare(path, &self.dir.join(name), is_mounted)?;
-            found.extend(former.map(|former| (name.to_string_lossy().into_owned(), former)));
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let is_in_use = self
+                .note(&name, HOME_NOTE)
+                .is_some_and(|home| self.dir == Path::new(&home));
+            let former = former::compare(path, &self.dir.join(&*name), is_in_use, is_mounted)?;
+            found.extend(former.map(|former| (name.into_owned(), former)));
         }
         // Of several with one name, the map keeps the last, which is the newest.
         found.sort_by_key(|(_, former)| former.age);
@@ -159,6 +164,7 @@ impl LocalVolumes {
         if is_new {
             disk_identity::check(&self.dir, true)?;
         }
+        self.write_note(name, HOME_NOTE, &self.dir.to_string_lossy());
         self.note_owner(name, volume.claim.as_deref(), volume.request.as_ref());
         Ok(self.dir.join(name))
     }
@@ -179,6 +185,9 @@ impl LocalVolumes {
             }
             Change::Remove(copy) => self.condemn(copy),
             Change::Retire(path) => {
+                let name = path.rsplit('/').next().unwrap_or_default();
+                self.write_note(name, HOME_NOTE, &self.dir.to_string_lossy());
+
                 // A disk that is being replaced may have become read-only.
                 if let Err(error) = retire(path.as_ref()) {
                     tracing::warn!(path, %error, "cannot set a stale copy of a volume aside");
@@ -203,29 +212,32 @@ impl LocalVolumes {
         Ok(())
     }
 
-    /// Notes whose the copy is, for `kontiki volume`. No verdict depends on these notes, so a failure
-    /// is only logged.
+    /// Notes whose the copy is, for `kontiki volume`.
     pub(crate) fn note_owner(
         &self,
         name: &str,
         claim: Option<&str>,
         request: Option<&ClaimRequest>,
     ) {
-        let request = request.map(|it| serde_json::json!(it).to_string());
+        if let Some(claim) = claim {
+            self.write_note(name, CLAIM_NOTE, claim);
+        }
+        if let Some(request) = request {
+            self.write_note(name, REQUEST_NOTE, &serde_json::json!(request).to_string());
+        }
+    }
 
-        for (suffix, text) in [(CLAIM_NOTE, claim), (REQUEST_NOTE, request.as_deref())] {
-            let is_news =
-                VolumeCopy::plain(name).is_some() && self.note(name, suffix).as_deref() != text;
-            let Some(text) = text.filter(|_| is_news) else {
-                continue;
-            };
+    /// A missing note costs no data, so a failure is only logged.
+    fn write_note(&self, name: &str, suffix: &str, text: &str) {
+        if VolumeCopy::plain(name).is_none() || self.note(name, suffix).as_deref() == Some(text) {
+            return;
+        }
 
-            let file = format!("{name}{suffix}");
-            let written = Directory::open(&self.dir)
-                .and_then(|dir| dir.write_file(file.as_ref(), text.as_bytes(), 0o600));
-            if let Err(error) = written {
-                tracing::debug!(volume = name, %error, "cannot note the claim of a volume");
-            }
+        let file = format!("{name}{suffix}");
+        let written = Directory::open(&self.dir)
+            .and_then(|dir| dir.write_file(file.as_ref(), text.as_bytes(), 0o600));
+        if let Err(error) = written {
+            tracing::debug!(file, %error, "cannot write a note about a volume");
         }
     }
 
@@ -243,7 +255,7 @@ impl LocalVolumes {
         }
         let dir = Directory::open(&self.dir)?;
         let remove = |suffix| dir.remove(format!("{name}{suffix}").as_ref());
-        [RECORD, CLAIM_NOTE, REQUEST_NOTE]
+        [RECORD, CLAIM_NOTE, REQUEST_NOTE, HOME_NOTE]
             .into_iter()
             .try_for_each(remove)
     }

@@ -89,10 +89,8 @@ fn await_single_copy(lab: &Lab, at: usize) {
         lab.machines[at].kubectl("-n cargo get pvc data-db-0 -o jsonpath={.spec.volumeName}");
     let list = |machine: &Machine| machine.succeed(&format!("ls {DATA_DIR}/node-agent/volumes"));
     let is_copy = |name: &&str| {
-        name.starts_with(&volume)
-            && ![".kept-", ".claim", ".record", ".request"]
-                .iter()
-                .any(|it| name.contains(it))
+        let is_kept_or_note = name.contains('.') && !name.ends_with(".arriving");
+        name.starts_with(&volume) && !is_kept_or_note
     };
 
     wait_for("one copy to be left", TIMEOUT, || {

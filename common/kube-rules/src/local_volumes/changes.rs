@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::{Conflict, Form, FormerAge, Record, Survey, Verdict, VolumeCopy, is_named_after};
+use super::{
+    Conflict, Form, FormerAge, Record, Reference, Survey, Verdict, VolumeCopy, is_named_after,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -62,7 +64,7 @@ impl Survey {
             // A move that is under way still needs the record of its export.
             (Verdict::InUse, Some(volume)) if volume.moving_to.is_none() => self.take_up(copy),
             (Verdict::Kept, _) if copy.form == Form::Plain => vec![rename(copy, Form::Kept(now))],
-            (Verdict::Kept, _) if copy.kept_until() <= Some(now) => {
+            (Verdict::Kept, _) if copy.kept_until() <= Some(now) && !self.is_last_resort(copy) => {
                 vec![Change::Remove(copy.clone())]
             }
             _ => Vec::new(),
@@ -184,11 +186,15 @@ impl Survey {
             return Ok(changes);
         }
 
-        let mut moves = self
-            .references
-            .iter()
-            .filter_map(|it| it.moving_to.as_ref());
-        let to = VolumeCopy::plain(name).filter(|_| moves.any(|it| it.directory == name));
+        let is_waiting = |volume: &Reference| {
+            let is_target = volume
+                .moving_to
+                .as_ref()
+                .is_some_and(|it| it.directory == name);
+            is_target || volume.names(name)
+        };
+        let is_wanted = self.latest(name).is_none() && self.references.iter().any(is_waiting);
+        let to = VolumeCopy::plain(name).filter(|_| is_wanted);
         let to = to.ok_or_else(|| Refusal::Unwanted(name.to_owned()))?;
         self.ensure_present(&copy.name)?;
         self.ensure_dispensable(copy)?;

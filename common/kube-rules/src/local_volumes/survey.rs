@@ -49,6 +49,8 @@ pub struct Reference {
     pub is_used: bool,
     /// Whether its claim is gone, and the controller is deleting it.
     pub is_being_deleted: bool,
+    /// Whether the volume's node is gone, or not ready.
+    pub is_node_down: bool,
     pub moving_to: Option<Move>,
 }
 
@@ -63,8 +65,9 @@ pub struct FormerCopy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FormerAge {
-    /// Nothing in it was modified later than the present copy.
+    /// The present copy has all that it has.
     Stale,
+    /// It may have writes that the present copy lacks.
     Newer,
     /// A pod runs with it, or there is no present copy. Pods get this one.
     Current,
@@ -92,7 +95,7 @@ pub enum Conflict {
     SetAside,
     #[error("its volume names another copy, which may be older")]
     Unnamed,
-    #[error("the copy in a former data directory is newer, or still in use")]
+    #[error("the copy in a former data directory may be newer, or is still in use")]
     Former,
 }
 
@@ -125,6 +128,7 @@ impl Reference {
             is_being_deleted: provisioned.is_some()
                 && policy == Some("Delete")
                 && matches!(phase, Some("Released" | "Failed")),
+            is_node_down: false,
             moving_to: Move::of(volume),
         })
     }
@@ -223,6 +227,12 @@ impl Survey {
     pub fn volume_of(&self, copy: &VolumeCopy) -> Option<&Reference> {
         let related = || self.living().find(|volume| volume.has_copy(copy));
         self.holder(&copy.name).or_else(related)
+    }
+
+    /// Whether a kept copy may be all that is left of its volume. It does not expire meanwhile.
+    pub fn is_last_resort(&self, copy: &VolumeCopy) -> bool {
+        self.volume_of(copy)
+            .is_some_and(|volume| volume.is_node_down)
     }
 
     /// The volumes of this node that have had data, and have no directory.

@@ -109,6 +109,18 @@ fn a_copy_is_judged_by_its_record_and_its_volume() {
 }
 
 #[test]
+fn the_copy_that_a_move_has_left_stays_while_the_new_node_is_down() {
+    let elsewhere = Reference {
+        is_node_down: true,
+        ..volume(MOVED, false)
+    };
+
+    let survey = survey(&[copy("pvc-a.kept-1", exported(EPOCH))], &[elsewhere]);
+
+    assert_eq!(survey.settle(NOW), []);
+}
+
+#[test]
 fn a_deleted_volume_leaves_the_directory_that_another_volume_names() {
     let copies = [copy(FIRST, None)];
     let owner = volume(FIRST, true);

@@ -94,7 +94,7 @@ fn a_deleted_volume_comes_back_with_its_persistent_volume_and_otherwise_expires(
     assert_eq!(fs::read(volumes.dir.join("pvc-a/file")).unwrap(), b"pvc-a");
     assert_eq!(
         names(&volumes),
-        ["pvc-a", "pvc-a.claim", "pvc-b.moved", "pvc-c"]
+        ["pvc-a", "pvc-a.claim", "pvc-a.home", "pvc-b.moved", "pvc-c"]
     );
 }
 
@@ -127,6 +127,10 @@ fn a_pod_gets_the_copy_in_the_present_data_directory_unless_the_former_is_newer(
 
     modify(&new, 1_000_000_000);
     modify(&old, 1_000_000_001);
+    assert!(open(&new, false).unwrap_err().to_string().contains("newer"));
+
+    // A copy that has lost the times of its files proves nothing.
+    modify(&old, 999_999_999);
     assert!(open(&new, false).unwrap_err().to_string().contains("newer"));
 
     modify(&old, 1_000_000_000);

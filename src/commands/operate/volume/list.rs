@@ -75,6 +75,9 @@ fn row(holdings: &Holdings, found: &Found<'_>, contents: Option<Contents>) -> [S
         (Verdict::InUse, _) => "in use".to_owned(),
         (Verdict::Arriving, _) => "arriving".to_owned(),
         (Verdict::Kept, None) => "kept".to_owned(),
+        (Verdict::Kept, _) if found.answer.inventory.survey.is_last_resort(found.copy) => {
+            "kept while the volume's node is down".to_owned()
+        }
         (Verdict::Kept, Some(until)) => {
             let left = age(until.as_second() - now_s);
             format!("kept for {left} after {}", cause(found))
@@ -102,7 +105,7 @@ fn former_rows(holdings: &Holdings) -> impl Iterator<Item = [String; 7]> {
         survey.former.iter().filter_map(move |(name, former)| {
             let state = match former.age {
                 FormerAge::Stale => return None,
-                FormerAge::Newer => "in conflict, and newer",
+                FormerAge::Newer => "in conflict",
                 FormerAge::Current => "in use",
             };
             let volume = survey.references.iter().find(|it| it.names(name));

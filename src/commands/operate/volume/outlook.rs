@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use k8s_openapi::api::core::v1::{Node, Pod, Toleration};
+use k8s_openapi::api::core::v1::{ContainerStatus, Node, Pod, Toleration};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kontiki_admin::api::list;
 use kontiki_admin::diagnosis::{Cause, diagnose};
@@ -25,6 +25,8 @@ use crate::commands::inspect::status::volumes::holdings::Holdings;
 const RUN_TIMEOUT: Duration = Duration::from_secs(150);
 /// From then on, a known cause ends the wait. Before, it may be left from the time of the move.
 const DIAGNOSIS_DELAY: Duration = Duration::from_secs(15);
+/// An application that rejects its files mostly exits within this time.
+const RUN_TIME_MIN: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(2);
 /// A Node that lists this many images may have more.
@@ -201,17 +203,24 @@ fn missing_images(pod: &Pod, node: &Node) -> Vec<String> {
 /// Waits until a pod of the claim runs on the node. Fails with the reason if none does.
 pub async fn await_pod(client: &Client, namespace: &str, claim: &str, node: &str) -> Result<()> {
     let begun = Instant::now();
+    let mut watched: Option<(Vec<String>, Instant)> = None;
     loop {
         let mut pods: Vec<Pod> = list(client, "v1/pods", namespace).await?;
         pods.retain(|pod| needs(pod, claim) && pod.metadata.deletion_timestamp.is_none());
-        if let Some(pod) = pods
-            .iter()
-            .find(|it| node_name(it) == Some(node) && runs(it))
-        {
-            say(&format!("The pod {} runs.", pod.name_any()));
-            return Ok(());
+        let on_node = pods.iter().filter(|it| node_name(it) == Some(node));
+        let running = on_node.filter_map(|pod| Some((pod, run_of(pod)?))).next();
+        match (running, &watched) {
+            (Some((pod, run)), Some((known, since))) if run == *known => {
+                if since.elapsed() >= RUN_TIME_MIN {
+                    say(&format!("The pod {} runs.", pod.name_any()));
+                    return Ok(());
+                }
+            }
+            (running, _) => watched = running.map(|(_, run)| (run, Instant::now())),
         }
-        if begun.elapsed() < DIAGNOSIS_DELAY {
+
+        let is_promising = watched.is_some() && begun.elapsed() < RUN_TIMEOUT;
+        if is_promising || begun.elapsed() < DIAGNOSIS_DELAY {
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
@@ -233,12 +242,12 @@ pub async fn await_pod(client: &Client, namespace: &str, claim: &str, node: &str
     }
 }
 
-fn runs(pod: &Pod) -> bool {
-    let statuses = pod.status.iter();
-    let mut containers = statuses.flat_map(|it| it.container_statuses.iter().flatten());
-    containers.any(|it| {
-        it.state
-            .as_ref()
-            .is_some_and(|state| state.running.is_some())
-    })
+/// The ids of the pod's containers, if all of them run.
+fn run_of(pod: &Pod) -> Option<Vec<String>> {
+    let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
+    let id = |container: &ContainerStatus| {
+        container.state.as_ref()?.running.as_ref()?;
+        container.container_id.clone()
+    };
+    containers.iter().map(id).collect()
 }

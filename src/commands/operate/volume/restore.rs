@@ -1,8 +1,8 @@
 //! `kontiki volume restore`: puts the copy that a person has chosen into use, and has the volume's
 //! other copies set aside.
 //!
-//! If the API lacks the claim or its volume, they are created first. A copy that the volume names
-//! is then accepted where it is. To any other, the volume switches as at the end of a move. After
+//! If the API lacks the claim or its volume, they are created. A copy that its volume names is
+//! accepted where it is. To any other, the volume switches as at the end of a move. After
 //! an interruption, `kontiki volume list` shows the copy again, perhaps under a new name.
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -11,7 +11,7 @@ use kontiki_admin::api::{self, Failure, list};
 use kontiki_rules::annotations::{VOLUME_DIRECTORY, VOLUME_USED};
 use kontiki_rules::local_volumes::{
     ClaimRequest, Form, FormerAge, HOSTNAME, PROVISIONED_BY, PROVISIONER, Record, Verdict,
-    claim_of, host_of, stem,
+    VolumeCopy, claim_of, host_of, new_copy_name, stem,
 };
 use kube::{Client, ResourceExt as _};
 use serde::de::DeserializeOwned;
@@ -71,10 +71,17 @@ impl<'a> Restoration<'a> {
         let wanted = claim
             .as_ref()
             .and_then(|it| it.spec.as_ref()?.volume_name.as_deref());
-        let volume_name = match own_volume {
-            Some(volume) => volume.name_any(),
-            None => wanted.unwrap_or(stem(&chosen.copy.name)).to_owned(),
+        let volume_name = match (own_volume, wanted) {
+            (Some(volume), _) => volume.name_any(),
+            (None, Some(wanted)) => wanted.to_owned(),
+            (None, None) if chosen.claim() == Some(&key) => stem(&chosen.copy.name).to_owned(),
+            // The copies of another claim must not be related to this one.
+            (None, None) => format!("pvc-{:032x}", rand::random::<u128>()),
         };
+        ensure!(
+            VolumeCopy::plain(&volume_name).is_some(),
+            "the claim {key} asks for the volume {volume_name}, which can be no local volume"
+        );
 
         let volume = volume_named(&volume_name);
         let is_deleted = |it: &PersistentVolumeClaim| it.metadata.deletion_timestamp.is_some();
@@ -150,7 +157,7 @@ impl<'a> Restoration<'a> {
             .former
             .get(&self.chosen.copy.name);
         if let Some(newer) = former.filter(|it| it.age == FormerAge::Newer) {
-            steps.push(format!("SET ASIDE THE NEWER COPY {}", newer.path));
+            steps.push(format!("SET ASIDE {}, WHICH MAY BE NEWER", newer.path));
         }
         let dismiss = |it: Found<'_>| format!("Set {} aside, AND DELETE IT IN A DAY", it.address());
         steps.extend(self.rivals().map(dismiss));
@@ -161,15 +168,7 @@ impl<'a> Restoration<'a> {
         let directory = if self.volume.is_some() {
             self.put_into_use(client).await?
         } else {
-            self.create_objects(client).await?;
-
-            let holdings = Holdings::read(client).await?;
-            let request = Request {
-                address: &self.chosen.address(),
-                claim: None,
-            };
-            let rest = Restoration::new(client, &holdings, request).await?;
-            rest.put_into_use(client).await?
+            self.create_and_adopt(client).await?
         };
 
         // Only those that the user has seen in the plan.
@@ -264,8 +263,11 @@ impl<'a> Restoration<'a> {
         Ok(get_if_present::<Value>(client, &path).await?.is_none())
     }
 
+    /// Returns the directory that the new volume is. It has a new name, or the PersistentVolume of an
+    /// older backup would give it to its former claim.
+    ///
     /// The claim comes first, and names its volume, so that a repeated command goes on from there.
-    async fn create_objects(&self, client: &Client) -> Result<()> {
+    async fn create_and_adopt(&self, client: &Client) -> Result<String> {
         let create = async |collection, namespace, object: Value| {
             api::post::<Value>(
                 client,
@@ -290,8 +292,17 @@ impl<'a> Restoration<'a> {
                 serde_json::from_value(create(CLAIMS, &self.namespace, object).await?)?
             }
         };
-        create("v1/persistentvolumes", "", self.new_volume(&claim)?).await?;
-        Ok(())
+
+        let directory = new_copy_name(&self.volume_name, rand::random());
+        create(
+            "v1/persistentvolumes",
+            "",
+            self.new_volume(&claim, &directory)?,
+        )
+        .await?;
+        let path = api::with_query(&self.chosen.path("/adopt"), &[("name", &directory)]);
+        api::post::<Value>(client, &path, &()).await?;
+        Ok(directory)
     }
 
     /// What the claim had asked for. Release 0.5.0 has not noted that.
@@ -320,8 +331,8 @@ impl<'a> Restoration<'a> {
         })
     }
 
-    fn new_volume(&self, claim: &PersistentVolumeClaim) -> Result<Value> {
-        let Found { node, copy, .. } = self.chosen;
+    fn new_volume(&self, claim: &PersistentVolumeClaim, directory: &str) -> Result<Value> {
+        let node = self.chosen.node;
         let object = self.holdings.nodes.iter().find(|it| it.name_any() == node);
         let (parent, host) = object
             .and_then(|it| {
@@ -349,7 +360,7 @@ impl<'a> Restoration<'a> {
                     "name": self.claim_name,
                     "uid": claim.uid(),
                 },
-                "local": {"path": format!("{parent}/{}", copy.name)},
+                "local": {"path": format!("{parent}/{directory}")},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_host]}]}},
                 "persistentVolumeReclaimPolicy": "Delete",
                 "storageClassName": spec.storage_class_name,

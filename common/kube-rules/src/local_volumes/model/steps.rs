@@ -70,7 +70,7 @@ impl World {
             Step::Delete => self.delete(&claim),
             Step::Undo => self.undo(&claim),
             Step::Move => self.move_to(&claim, at),
-            Step::Choose => self.choose(at),
+            Step::Choose => self.choose(at, &claim),
             Step::Restore => self.restore(),
             Step::LoseNode => self.lose(at),
             Step::PassMinute => self.pass(SignedDuration::from_mins(1)),
@@ -328,11 +328,17 @@ impl World {
         self.apply(at, &changes.ok()?)
     }
 
-    fn choose(&mut self, at: usize) -> Option<()> {
+    /// A copy without a volume sometimes goes to the claim `other`.
+    fn choose(&mut self, at: usize, other: &str) -> Option<()> {
         let survey = self.ask(at)?;
         let copy = survey.copies.iter().choose(&mut self.random)?.clone();
-        let claim = stem(&copy.name).to_owned();
-        let content = self.nodes[at].content(&copy).clone();
+        let own = stem(&copy.name);
+        let is_gift = own != other
+            && !self.api.volumes.contains_key(own)
+            && self.fuel == u32::MAX
+            && self.random.random();
+        let claim = if is_gift { other } else { own }.to_owned();
+        let mut content = self.nodes[at].content(&copy).clone();
         let volume = self.api.volumes.get(&claim).cloned();
 
         // The command refuses these, with a remedy.
@@ -341,6 +347,14 @@ impl World {
             .is_some_and(|it| it.is_being_deleted || it.hold.is_some());
         if is_busy || survey.former_age(&copy.name) > Some(super::FormerAge::Stale) {
             return None;
+        }
+
+        if is_gift {
+            self.owners.get_mut(own)?.last_writes.remove(&content.write);
+            self.owners.entry(claim.clone()).or_default();
+            content.owner = Some(claim.clone());
+            let given = path(self.nodes[at].data_dir, &copy.file_name());
+            self.nodes[at].put(&given, content.clone());
         }
 
         // The plan names each copy that is given up, also one on a node that does not answer.
@@ -388,8 +402,10 @@ impl World {
     /// Returns the directory that the volume then is.
     fn put_into_use(&mut self, claim: &str, at: usize, copy: &VolumeCopy) -> Option<String> {
         if !self.api.volumes.contains_key(claim) {
-            self.proceed()?;
-            self.create(claim, at, &copy.name, true);
+            let new = new_copy_name(claim, self.random.random());
+            self.switch(claim, at, &new)?;
+            self.apply(at, &self.survey(at).adopt(&copy.file_name(), &new).ok()?)?;
+            return Some(new);
         }
 
         let survey = self.survey(at);

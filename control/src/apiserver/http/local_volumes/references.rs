@@ -9,6 +9,7 @@ use http::StatusCode;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kontiki_rules::local_volumes::{HOSTNAME, Reference, host_of, node_of, stem};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::core_v1;
 use kube::ResourceExt as _;
 use serde_json::json;
 
@@ -69,9 +70,25 @@ impl HttpServer {
             let is_wanted = |it: &Reference| {
                 is_named || (is_here && (it.is_managed || it.path.contains("/volumes/")))
             };
-            references.extend(Reference::of(&volume, is_here).filter(is_wanted));
+            if let Some(mut reference) = Reference::of(&volume, is_here).filter(is_wanted) {
+                reference.is_node_down = !is_here && !self.has_ready_node(&volume);
+                references.push(reference);
+            }
         }
         Ok(respond::json(StatusCode::OK, &json!(references)))
+    }
+
+    fn has_ready_node(&self, volume: &PersistentVolume) -> bool {
+        let nodes = self.inner.api.cache(core_kind("nodes")).all();
+        let mut on_host = nodes
+            .iter()
+            .filter(|node| node.label(HOSTNAME) == host_of(volume));
+
+        on_host.any(|node| {
+            let node = node.object();
+            let mut conditions = core_v1::Node::of(&node).status().conditions().iter();
+            conditions.any(|it| it.type_() == "Ready" && it.status() == "True")
+        })
     }
 
     /// Any node can give itself the volume's host name as its label, so the node that has this name

@@ -122,11 +122,13 @@ impl Undoing<'_> {
             let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
             directory_of(volume).is_some() && holder(volume) == uid && policy == Some("Delete")
         };
+        let mut failure = None;
         let wait = async {
             loop {
                 let found = self.find(core_kind(VOLUMES), "", name).await?;
                 match found.map(typed).transpose()? {
                     Some(volume) if is_going(&volume) => {
+                        failure = volume.status.and_then(|status| status.message);
                         tokio::time::sleep(limits::VOLUME_DELETION_POLL).await
                     }
                     settled => return Ok(settled),
@@ -135,7 +137,10 @@ impl Undoing<'_> {
         };
 
         let settled = tokio::time::timeout(limits::VOLUME_DELETION_WAIT, wait).await;
-        settled.map_err(|_| not_yet(name, "it is still being deleted"))?
+        settled.map_err(|_| {
+            let cause = failure.map_or(String::new(), |message| format!(" ({message})"));
+            not_yet(name, &format!("it is still being deleted{cause}"))
+        })?
     }
 
     /// As it was last deleted: after an earlier deletion, it may have served another claim.
@@ -195,8 +200,8 @@ fn unavailable(volume: &str, error: ApiError) -> ApiError {
 
 fn not_yet(volume: &str, why: &str) -> ApiError {
     let message = format!(
-        "cannot bring back the volume {volume} yet: {why}. Try again once its node runs, or delete \
-         the Node to go on without the data"
+        "cannot bring back the volume {volume} yet: {why}. Try again once its node runs and \
+         `kontiki status` has no warning for it, or delete the Node to go on without the data"
     );
     // Clients retry a 503 for minutes, without showing its message.
     ApiError::new(502, "", message)

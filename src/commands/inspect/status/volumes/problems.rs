@@ -57,7 +57,7 @@ fn of_node(node: &str, answer: &Answer) -> Vec<Problem> {
     for former in inventory.survey.former.values() {
         let state = match former.age {
             FormerAge::Stale => continue,
-            FormerAge::Newer => "is newer than its copy in the present data directory",
+            FormerAge::Newer => "may be newer than its copy in the present data directory",
             FormerAge::Current => "is in use, although it is in a former data directory",
         };
         problems.push(warning(
