@@ -65,7 +65,7 @@ pub(crate) struct LocalVolumes {
 /// The first half of a [`Survey`], which is read before the API.
 pub(crate) struct Listing {
     pub copies: Vec<VolumeCopy>,
-    former_dirs: Vec<PathBuf>,
+    former_dirs: BTreeSet<PathBuf>,
 }
 
 impl LocalVolumes {
@@ -83,12 +83,14 @@ impl LocalVolumes {
     fn list_matching(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Listing, DiskError> {
         let mut copies = self.directories()?;
         let former_dirs = disk_identity::check(&self.dir, !copies.is_empty())?;
+        let mut former_dirs: BTreeSet<PathBuf> = former_dirs.into_iter().collect();
 
         copies.retain(|copy| is_wanted(&copy.name));
         for copy in &mut copies {
             let record = self.note(&copy.name, RECORD);
             copy.record = record.and_then(|text| serde_json::from_str(&text).ok());
             copy.claim = self.note(&copy.name, CLAIM_NOTE);
+            former_dirs.extend(self.note(&copy.name, HOME_NOTE).map(PathBuf::from));
             let request = self.note(&copy.name, REQUEST_NOTE);
             copy.request = request.and_then(|text| serde_json::from_str(&text).ok());
         }
@@ -189,7 +191,7 @@ impl LocalVolumes {
                 self.write_note(name, HOME_NOTE, &self.dir.to_string_lossy());
 
                 // A disk that is being replaced may have become read-only.
-                if let Err(error) = retire(path.as_ref()) {
+                if let Err(error) = retire(path.as_ref(), &self.dir) {
                     tracing::warn!(path, %error, "cannot set a stale copy of a volume aside");
                 }
                 Ok(())
@@ -387,13 +389,15 @@ fn plain(name: &str) -> io::Result<VolumeCopy> {
     VolumeCopy::plain(name).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, invalid()))
 }
 
-/// Sets aside a directory of a former data directory. No agent sweeps there, so it stays.
-fn retire(path: &Path) -> io::Result<()> {
+/// Sets aside a directory of a former data directory. No agent sweeps there, so it stays. An
+/// agent that is started there by mistake finds the volume through the note of its `home`.
+fn retire(path: &Path, home: &Path) -> io::Result<()> {
     let copy = plain(&path.file_name().unwrap_or_default().to_string_lossy())?;
     let former = LocalVolumes {
         dir: path.parent().unwrap_or(path).to_owned(),
     };
 
+    former.write_note(&copy.name, HOME_NOTE, &home.to_string_lossy());
     former.record(&copy.name, Some(&Record::Replaced))?;
     former.rename(&copy, &copy.with(Form::Kept(Timestamp::now())))
 }

@@ -89,7 +89,7 @@ pub enum Verdict {
 /// Why a copy may, or may not, have the last write of its volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
-    #[error("its volume names it, but another copy had taken its place before a restore")]
+    #[error("its volume names it, but another copy has taken its place")]
     Superseded,
     #[error("its volume names it, but it was set aside")]
     SetAside,

@@ -139,6 +139,8 @@ fn a_pod_gets_the_copy_in_the_present_data_directory_unless_the_former_is_newer(
     assert_eq!(open(&new, false).unwrap(), new.dir.join("pvc-a"));
 
     // A start with the former data directory does not go on with the stale copy.
+    assert_eq!(open(&old, false).unwrap(), new.dir.join("pvc-a"));
+    fs::remove_dir_all(&new.dir).unwrap();
     let refusal = open(&old, false).unwrap_err().to_string();
     assert!(refusal.contains("is in conflict"), "{refusal}");
 }

@@ -49,16 +49,18 @@ pub async fn run(client: &Client, namespace: Option<&str>) -> Result<()> {
     let mut rows: Vec<[String; 7]> = rows.collect().await;
     rows.extend(former_rows(&holdings).filter(|[claim, ..]| is_wanted(Some(claim))));
 
-    if rows.is_empty() {
-        print("Found no local volumes.\n");
-    } else {
+    let (problems, unchecked) = (problems::of(&holdings), problems::unchecked(&holdings));
+    if !rows.is_empty() {
         print(titled_table(HEADINGS, rows));
+    } else if problems.is_empty() && unchecked.is_empty() {
+        print("Found no local volumes.\n");
     }
-    for problem in problems::of(&holdings) {
+
+    for problem in problems {
         let [message, remedy] = [&problem.message, &problem.remedy].map(|it| escaped(it));
         print(format!("\nWARNING: {message}\n  Fix: {remedy}\n"));
     }
-    for line in problems::unchecked(&holdings) {
+    for line in unchecked {
         print(format!("\n{}\n", escaped(&line)));
     }
     Ok(())

@@ -96,8 +96,8 @@ impl Outlook {
             view.place(&Arc::new(moved), &plan.target);
             return;
         };
-        let name = pod.name_any();
-        self.hindrance = Some(format!("the pod {name} cannot run there yet: {why}"));
+        let (name, target) = (pod.name_any(), &plan.target);
+        self.hindrance = Some(format!("the claim's pod has to wait: node {target} {why}"));
 
         let is_local = |claim: &str| {
             let key = Some(format!("{}/{claim}", plan.namespace));
@@ -117,9 +117,9 @@ impl Outlook {
         });
 
         if let Some(why) = refusal(view, &relaxed, &plan.target) {
-            let target = &plan.target;
-            self.obstacles
-                .push(format!("the pod {name} could not run on {target}: {why}"));
+            self.obstacles.push(format!(
+                "the pod {name} could not run there: node {target} {why}"
+            ));
         }
     }
 

@@ -201,7 +201,8 @@ fn unavailable(volume: &str, error: ApiError) -> ApiError {
 fn not_yet(volume: &str, why: &str) -> ApiError {
     let message = format!(
         "cannot bring back the volume {volume} yet: {why}. Try again once its node runs and \
-         `kontiki status` has no warning for it, or delete the Node to go on without the data"
+         `kontiki status` has no warning for it. If the machine is lost, delete its Node to go on \
+         without the data"
     );
     // Clients retry a 503 for minutes, without showing its message.
     ApiError::new(502, "", message)

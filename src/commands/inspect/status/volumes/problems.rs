@@ -58,11 +58,12 @@ fn of_node(node: &str, answer: &Answer) -> Vec<Problem> {
         let state = match former.age {
             FormerAge::Stale => continue,
             FormerAge::Newer => "may be newer than its copy in the present data directory",
-            FormerAge::Current => "is in use, although it is in a former data directory",
+            FormerAge::Current => "is in use, although it is in another data directory",
         };
         problems.push(warning(
             format!("on node {node}, the volume {} {state}", former.path),
-            "stop its pods, and move it into the agent's `volumes/`, in place of any copy there",
+            "start the agent with that data directory if it is the right one; else stop the pods, \
+             add `.old` to the name of any copy in the agent's `volumes/`, and move this one there",
         ));
     }
     problems
