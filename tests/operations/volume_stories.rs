@@ -2,8 +2,8 @@
 //!
 //! They have the steps and the invariant of the model in `kontiki_rules::local_volumes`: the last
 //! write of a claim is in use, or `kontiki status` names it with a command that brings it back,
-//! unless its owner has deleted it more than a day ago or was told that it had to go. The test reads
-//! the nodes' disks to find that write, and runs the printed command.
+//! unless its owner has deleted it more than a day ago or was told that it had to go. The test
+//! reads the nodes' disks to find that write, and runs the printed command.
 //!
 //! `cargo xtask drill --volumes` sets the variables, and without them this is a short run.
 
@@ -108,7 +108,8 @@ impl Story {
         format!("db{}", self.tenant)
     }
 
-    /// Checks the invariant. Returns the command that brings the last write back, if it is not in use.
+    /// Checks the invariant. Returns the command that brings the last write back, if it is not in
+    /// use.
     fn remedy(&self) -> Option<String> {
         let last_write = self.last_write.as_ref()?;
         let mut printed = String::new();
@@ -245,7 +246,8 @@ impl Story {
             .reboot(self.random.random_range(0..NODES.len()));
     }
 
-    /// The copy from before a move takes over from a dead node, which then returns with a newer one.
+    /// The copy from before a move takes over from a dead node, which then returns with a newer
+    /// one.
     fn lose_node(&mut self) {
         self.move_volume();
         let (claim, older) = (self.claim(), self.last_write.clone().unwrap());

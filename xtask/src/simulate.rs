@@ -1,5 +1,5 @@
-//! `cargo xtask simulate` runs the store, the controllers or local volumes in their simulator, which
-//! is part of their unit tests. With `--api`, it runs API servers under faults, which is an
+//! `cargo xtask simulate` runs the store, the controllers or local volumes in their simulator,
+//! which is part of their unit tests. With `--api`, it runs API servers under faults, which is an
 //! end-to-end test.
 
 use crate::process::{Failure, cargo, run, step};

@@ -21,13 +21,17 @@ pub(super) fn trouble(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trou
         let (state, repair) = match node {
             Some(node) if condition(node, "Ready", "True").is_some() => return None,
             Some(_) => ("is not ready", "Bring the machine back"),
-            None => ("no longer exists", "Copy the volume's directory to a node of that name"),
+            None => (
+                "no longer exists",
+                "Copy the volume's directory to a node of that name",
+            ),
         };
 
         let pod = pod.metadata().name();
         let sentence = format!(
             "The data of its claim {claim} is on the node {host}, which {state}. {repair}, restore \
-             another copy from `kontiki volume list`, or start without the data: `kubectl -n {namespace} delete --wait=false pvc/{claim} pod/{pod}`"
+             another copy from `kontiki volume list`, or start without the data: \
+             `kubectl -n {namespace} delete --wait=false pvc/{claim} pod/{pod}`"
         );
         // The deletion of the Node is no suspect, because its undo would bring back no data.
         Some(Trouble::new(Cause::LostVolume, sentence))

@@ -49,8 +49,8 @@ pub const LEFT_COPIES: &str = "kontiki/left-copies";
 pub const COPY_PATH: &str = "/kontiki/v1/volumes/copy";
 /// The route of the API server that has a node take one of its copies for that of a [`Move`].
 pub const ADOPT_PATH: &str = "/kontiki/v1/volumes/adopt";
-/// The route of the API server at which a node asks for the [`Reference`]s to a list of directories,
-/// and for those of its other volumes.
+/// The route of the API server at which a node asks for the [`Reference`]s to a list of
+/// directories, and for those of its other volumes.
 pub const REFERENCES_PATH: &str = "/kontiki/v1/volumes/references";
 /// The reason of the Event about a kept copy that was deleted before its time.
 pub const DELETED_EARLY: &str = "KeptVolumeDeleted";

@@ -1,8 +1,9 @@
 //! The directories of the built-in provisioner's volumes, including deleted and arriving volumes.
 //!
 //! This module reads them into a [`Survey`], and applies the [`Change`]s that follow from it. It
-//! decides nothing. Each change is durable before the next, and a power loss leaves the old state or
-//! the new state. [`export`] and [`import`] copy a volume between nodes, in the format of [`stream`].
+//! decides nothing. Each change is durable before the next, and a power loss leaves the old state
+//! or the new state. [`export`] and [`import`] copy a volume between nodes, in the format of
+//! [`stream`].
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk and the clock")]
 
@@ -107,8 +108,8 @@ impl LocalVolumes {
         Ok(copies.filter_map(VolumeCopy::parse).collect())
     }
 
-    /// Completes a listing with what the API has said since. `is_mounted` tells whether a pod may be
-    /// running with a path.
+    /// Completes a listing with what the API has said since. `is_mounted` tells whether a pod may
+    /// be running with a path.
     pub(crate) fn survey(
         &self,
         listing: Listing,
@@ -279,8 +280,8 @@ impl LocalVolumes {
         out.flush()
     }
 
-    /// Creates a copy from a [`stream`]. It gets its plain name only once it is durable and has been
-    /// read back, and only if `is_wanted` then returns true.
+    /// Creates a copy from a [`stream`]. It gets its plain name only once it is durable and has
+    /// been read back, and only if `is_wanted` then returns true.
     pub(crate) fn import(
         &self,
         name: &str,

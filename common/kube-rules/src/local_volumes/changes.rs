@@ -204,8 +204,8 @@ impl Survey {
         }])
     }
 
-    /// Disposes of a copy because its volume now is the directory `successor`, by a verified move or
-    /// by a person's choice. If the copy shares its name, it takes the unused `new_name`.
+    /// Disposes of a copy because its volume now is the directory `successor`, by a verified move
+    /// or by a person's choice. If the copy shares its name, it takes the unused `new_name`.
     ///
     /// # Errors
     /// If no volume is `successor`, or the copy is in use.

@@ -29,7 +29,8 @@ struct Known {
     /// `None` while there is nothing to miss, so that a disk can still be added.
     id: Option<String>,
     is_separate: bool,
-    /// The paths that `volumes/` has had. Pods may have run on after a change of the data directory.
+    /// The paths that `volumes/` has had. Pods may have run on after a change of the data
+    /// directory.
     paths: Vec<PathBuf>,
 }
 

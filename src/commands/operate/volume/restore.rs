@@ -93,6 +93,12 @@ impl<'a> Restoration<'a> {
             volume.is_none() || own_volume.is_some() || wanted.is_some(),
             "the volume {volume_name} is still being deleted: try again in a moment"
         );
+        // A tenant can name any volume in a claim, and must not adopt another's copies that way.
+        let is_foreign = |it: &Found<'_>| it.claim().is_some_and(|claim| claim != key);
+        if let Some(foreign) = holdings.copies_of(&volume_name).find(is_foreign) {
+            let copy = foreign.address();
+            bail!("the claim {key} asks for {volume_name}, but {copy} is of another claim");
+        }
 
         Ok(Self {
             pods: list(client, "v1/pods", namespace).await?,
@@ -263,8 +269,8 @@ impl<'a> Restoration<'a> {
         Ok(get_if_present::<Value>(client, &path).await?.is_none())
     }
 
-    /// Returns the directory that the new volume is. It has a new name, or the PersistentVolume of an
-    /// older backup would give it to its former claim.
+    /// Returns the directory that the new volume is. It has a new name, or the PersistentVolume of
+    /// an older backup would give it to its former claim.
     ///
     /// The claim comes first, and names its volume, so that a repeated command goes on from there.
     async fn create_and_adopt(&self, client: &Client) -> Result<String> {

@@ -14,8 +14,9 @@ use crate::io::with_path;
 use crate::volume::local::{LocalError, LocalVolumes};
 use crate::volume::{disk, quota};
 
-/// The uids of the pods that may run with a volume in a former data directory: those of the previous
-/// agent, and those that got such a volume. A link alone says nothing, because it outlives a reboot.
+/// The uids of the pods that may run with a volume in a former data directory: those of the
+/// previous agent, and those that got such a volume. A link alone says nothing, because it outlives
+/// a reboot.
 static MAY_RUN_ON_FORMER: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 pub(super) struct Request {
