@@ -66,7 +66,8 @@ pub(crate) struct LocalVolumes {
 /// The first half of a [`Survey`], which is read before the API.
 pub(crate) struct Listing {
     pub copies: Vec<VolumeCopy>,
-    former_dirs: BTreeSet<PathBuf>,
+    /// The plain directories in former data directories.
+    former: BTreeSet<PathBuf>,
 }
 
 impl LocalVolumes {
@@ -95,10 +96,16 @@ impl LocalVolumes {
             let request = self.note(&copy.name, REQUEST_NOTE);
             copy.request = request.and_then(|text| serde_json::from_str(&text).ok());
         }
-        Ok(Listing {
-            copies,
-            former_dirs,
-        })
+
+        // All of them, because the API may have forgotten a volume that pods have used there.
+        let mut former = BTreeSet::new();
+        for dir in former_dirs.into_iter().filter(|dir| *dir != self.dir) {
+            let other = Self { dir };
+            let found = other.directories().unwrap_or_default().into_iter();
+            let plain = found.filter(|copy| copy.form == Form::Plain && is_wanted(&copy.name));
+            former.extend(plain.map(|copy| other.dir.join(copy.name)));
+        }
+        Ok(Listing { copies, former })
     }
 
     fn directories(&self) -> io::Result<Vec<VolumeCopy>> {
@@ -117,11 +124,8 @@ impl LocalVolumes {
         is_mounted: &dyn Fn(&Path) -> bool,
     ) -> io::Result<Survey> {
         let here = references.iter().filter(|it| it.is_here && it.is_managed);
-        let mut paths: BTreeSet<PathBuf> = here.clone().map(|it| it.path.clone().into()).collect();
-        let listed = listing.copies.iter().map(|copy| copy.name.as_str());
-        for name in here.map(Reference::directory).chain(listed) {
-            paths.extend(listing.former_dirs.iter().map(|dir| dir.join(name)));
-        }
+        let mut paths = listing.former;
+        paths.extend(here.map(|volume| PathBuf::from(&volume.path)));
 
         let mut found = Vec::new();
         for path in paths.iter().filter(|it| it.parent() != Some(&self.dir)) {

@@ -146,6 +146,20 @@ fn a_pod_gets_the_copy_in_the_present_data_directory_unless_the_former_is_newer(
 }
 
 #[test]
+fn a_volume_that_has_stayed_in_a_former_data_directory_is_found_without_the_api() {
+    let (old_dir, old) = node(&["pvc-a"]);
+    old.list().unwrap();
+    let (new_dir, new) = node(&[]);
+    for file in ["volume-disk", "volumes/disk-id"] {
+        fs::copy(old_dir.path().join(file), new_dir.path().join(file)).unwrap();
+    }
+
+    let former = survey(&new, &[]).former;
+
+    assert_eq!(Path::new(&former["pvc-a"].path), old.dir.join("pvc-a"));
+}
+
+#[test]
 fn a_copy_has_the_owners_modes_links_attributes_and_holes_of_its_source() {
     let (_dir, source) = node(&["pvc-a"]);
     let old = source.dir.join("pvc-a");

@@ -105,12 +105,13 @@ fn former_rows(holdings: &Holdings) -> impl Iterator<Item = [String; 7]> {
     holdings.answered().flat_map(|(node, answer)| {
         let survey = &answer.inventory.survey;
         survey.former.iter().filter_map(move |(name, former)| {
+            let volume = survey.references.iter().find(|it| it.names(name));
             let state = match former.age {
                 FormerAge::Stale => return None,
                 FormerAge::Newer => "in conflict",
+                FormerAge::Current if volume.is_none() => "unclaimed",
                 FormerAge::Current => "in use",
             };
-            let volume = survey.references.iter().find(|it| it.names(name));
             let claim = volume.and_then(|it| it.claim.as_deref()).unwrap_or("-");
             Some([claim, node, &former.path, "-", "-", state, "-"].map(str::to_owned))
         })

@@ -53,10 +53,10 @@ impl Node {
         let names = own.flat_map(|disk| disk.directories.keys().map(move |name| (disk, name)));
         let copies: Vec<VolumeCopy> = names.map(copy).collect();
 
-        let here = references.iter().filter(|volume| volume.is_here);
-        let names = here
-            .map(Reference::directory)
-            .chain(copies.iter().map(|copy| copy.name.as_str()));
+        let all = self.disks.values().flat_map(|disk| disk.directories.keys());
+        let names = all
+            .map(String::as_str)
+            .filter(|name| VolumeCopy::plain(name).is_some());
         let former = names.filter_map(|name| Some((name.to_owned(), self.former(name)?)));
 
         Survey {

@@ -58,7 +58,7 @@ fn of_node(node: &str, answer: &Answer) -> Vec<Problem> {
         let state = match former.age {
             FormerAge::Stale => continue,
             FormerAge::Newer => "may be newer than its copy in the present data directory",
-            FormerAge::Current => "is in use, although it is in another data directory",
+            FormerAge::Current => "is not in the data directory of the agent",
         };
         problems.push(warning(
             format!("on node {node}, the volume {} {state}", former.path),
