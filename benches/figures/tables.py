@@ -109,7 +109,8 @@ def summary(headlines: list[Headline]) -> str:
 
 def reference(results: dict[str, Results]) -> dict[str, str]:
     """The tables of benchmarks.md, by their names."""
-    ours, theirs = (server["idle_bytes"] / 1e6 for server in results["memory"]["servers"])
+    starts = [results[name]["servers"] for name in ["store", "others", "memory", "follower", "paced"]]
+    ours, theirs = (median(servers[side]["idle_bytes"] / 1e6 for servers in starts) for side in (0, 1))
     idle = ["memory of an idle member", quantity(ours, "MB"), quantity(theirs, "MB"), f"{ours / theirs:.2f}"]
 
     store = [[*cells(results, source), verdict(results, source)] for source in STORE]
