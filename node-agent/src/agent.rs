@@ -33,13 +33,15 @@ use crate::config::Mode;
 pub use crate::config::{AgentConfig, CapacityOverrides, PodLimits};
 use crate::device::Devices;
 pub use crate::error::AgentError;
+use crate::health::feed_watchdog;
 use crate::image::Images;
 use crate::io::files::Files;
 use crate::io::machine;
 pub use crate::io::machine::is_shutting_down;
 use crate::kubelet_api::KubeletApi;
 use crate::kubelet_api::access::Reviewer;
-use crate::limits::{API_RETRY_MAX, EVICTION_QUEUE_LEN, POD_CIDR_TIMEOUT};
+use crate::kubelet_api::self_test::SelfTest;
+use crate::limits::{API_RETRY_MAX, EVICTION_QUEUE_LEN, PART_START_TIMEOUT, POD_CIDR_TIMEOUT};
 pub use crate::network::data_plane::DataPlane;
 use crate::network::data_plane::{self, Predecessor};
 use crate::network::host::driver::Host;
@@ -50,7 +52,7 @@ use crate::network::routes::driver::Outcome;
 use crate::network::services::driver::Services;
 use crate::node::eviction::driver::Evictor;
 use crate::node::lease::NodeLease;
-use crate::node::reporter::{NetworkReports, NodeReporter};
+use crate::node::reporter::{NodeReporter, Reports};
 use crate::node::usage::driver::UsageMonitor;
 use crate::node::volume_keeper::VolumeKeeper;
 use crate::node::{holder, reporter, volume_sizes};
@@ -259,6 +261,11 @@ impl Agent {
             recorder.clone(),
             pod_table.clone(),
         ));
+        let self_test = Arc::new(SelfTest::new(
+            self.runtime.clone(),
+            files.scratch_dir(),
+            config.cluster_domain.clone(),
+        ));
         let server = KubeletApi::bind(
             config.listen,
             access,
@@ -269,9 +276,15 @@ impl Agent {
         )
         .await?
         .with_volumes(volume_keeper.clone())
+        .with_self_test(self_test.clone())
         .with_upgrades(config.upgrade_handler.clone());
 
-        let network = NetworkReports::default();
+        let health = self.runtime.health();
+        let reports = Reports {
+            routes: watch::Sender::default(),
+            firewall: watch::Sender::default(),
+            health: health.clone(),
+        };
         let (pressures, pressures_now) = watch::channel(Vec::new());
         let reporter = Arc::new(NodeReporter::new(
             self.client.clone(),
@@ -279,7 +292,7 @@ impl Agent {
             self.images.clone(),
             recorder.clone(),
             server.port(),
-            &network,
+            &reports,
             (pressures_now, self.devices.counts()),
         ));
 
@@ -301,7 +314,6 @@ impl Agent {
         let api = KubeApi::new(self.client.clone(), services.clone(), recorder.clone());
         let context = self.context(Arc::new(api), pod_table.clone(), pod_rules)?;
 
-        // At once, because it closes its ports if no agent comes.
         let predecessor = Predecessor::find(&config.run_dir).await;
         let lease = OnceLock::new();
 
@@ -319,7 +331,7 @@ impl Agent {
             let pods = async {
                 let disabled = disabled::fetch(&self.client).await;
                 let (host, damage) = Host::watch(config, self.runtime.clone());
-                let range = self.set_up_network(&node, &network.routes).await;
+                let range = self.set_up_network(&node, &reports.routes).await;
                 range.inspect(|range| host.choose_mtu(*range));
                 let pods = pods::Pods::new(context.clone(), restored, evictions, reporter.clone());
                 let serving = network::Network {
@@ -329,6 +341,7 @@ impl Agent {
                     disabled: &disabled,
                     services: &services,
                     recorder: &recorder,
+                    self_test: &self_test,
                     damage: damage.clone(),
                 };
                 tokio::join!(
@@ -339,11 +352,12 @@ impl Agent {
                         own_pods,
                         &disabled,
                         recorder.clone(),
-                        damage
+                        damage,
+                        health.clone()
                     ),
-                    Box::pin(serving.serve(predecessor, host_ports, &network.routes)),
+                    Box::pin(serving.serve(predecessor, host_ports, &reports.routes)),
                     OptionFuture::from(
-                        range.map(|range| Box::pin(host.keep(range, &network.firewall)))
+                        range.map(|range| Box::pin(host.keep(range, &reports.firewall)))
                     ),
                 );
             };
@@ -357,6 +371,9 @@ impl Agent {
                 pods,
                 Box::pin(reporting),
                 reporter.keep_probing_disk(),
+                health.end_start(PART_START_TIMEOUT),
+                feed_watchdog(),
+                Box::pin(self.runtime.keep_checking()),
                 evictor.run(),
                 Box::pin(volume_keeper.keep_sweeping()),
                 Box::pin(volume_sizes::follow(&self.client, &context, &recorder)),

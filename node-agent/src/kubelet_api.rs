@@ -9,6 +9,7 @@ mod exec;
 mod idle;
 mod logs;
 mod port_forward;
+pub(crate) mod self_test;
 mod session;
 mod spdy;
 pub(crate) mod streaming;

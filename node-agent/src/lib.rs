@@ -2,8 +2,8 @@
 //!
 //! [`agent`] starts the features. Read [`pod`] first (a state machine, and the driver that carries
 //! out its steps), then [`image`], [`volume`], [`device`] and [`runtime`] (linux namespaces,
-//! cgroups, the shim). [`node`] reports the machine, and [`check`] says what it lacks. [`network`]
-//! connects pods; [`kubelet_api`] serves logs, exec and metrics.
+//! cgroups, the shim). [`node`] reports the machine, [`check`] says what it lacks, and [`health`]
+//! which part has failed. [`network`] connects pods; [`kubelet_api`] serves logs, exec and metrics.
 //!
 //! Each feature keeps its decisions in pure modules, apart from those that do I/O. A module that
 //! reads the clock, spawns tasks or processes, or uses `std::fs` says so in an `allow` at its top.
@@ -28,6 +28,7 @@ pub mod eviction;
 mod extremes;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod health;
 pub mod image;
 pub mod io;
 mod keyed_lock;

@@ -226,8 +226,28 @@ pub(crate) const HANDSHAKE_STUCK_AFTER: Duration = Duration::from_millis(500);
 pub(crate) const HANDSHAKE_SWEEPS_WAITING: usize = 1024;
 /// Delay before the rules of Services are written again, after the kernel has refused them.
 pub const SERVICE_RULES_RETRY: Duration = Duration::from_secs(5);
-/// A data plane without an agent then closes all ports but those of DNS: its rules are too old.
-pub(crate) const DATA_PLANE_UNATTENDED_MAX: Duration = Duration::from_secs(5 * 60);
+/// A part of the agent that has not worked this long after the Node's registration has failed.
+pub(crate) const PART_START_TIMEOUT: Duration = Duration::from_secs(60);
+/// A part that makes no progress for this long hangs. It is reported, and restarted if it can be.
+pub(crate) const PART_HANG_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the agent checks the shims, and retries a runtime that has failed.
+pub(crate) const RUNTIME_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// An agent whose main loop does not run for this long exits.
+pub(crate) const MAIN_LOOP_HANG_TIMEOUT: Duration = Duration::from_secs(30);
+/// A self-test fails if cluster DNS takes longer to answer.
+pub(crate) const SELF_TEST_DNS_TIMEOUT: Duration = Duration::from_secs(2);
+/// An agent and its data plane exchange a message at least this often.
+pub(crate) const DATA_PLANE_PING_INTERVAL: Duration = Duration::from_secs(2);
+/// A data plane without an agent turns clients away once others could have served them this long.
+pub(crate) const DATA_PLANE_CLOSE_DELAY: Duration = Duration::from_secs(1);
+/// It serves them again once no others could have done so for this long.
+pub(crate) const DATA_PLANE_REOPEN_DELAY: Duration = Duration::from_secs(10);
+/// A server or a node that takes longer to answer a data plane's probe counts as silent.
+pub(crate) const DATA_PLANE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A data plane knows at most this many other nodes.
+pub(crate) const DATA_PLANE_PEERS_MAX: usize = 8;
+/// A data plane that fails twice within this time is reported.
+pub(crate) const DATA_PLANE_FAILURE_MEMORY: Duration = Duration::from_secs(60);
 /// How often a data plane without an agent checks whether it has been replaced.
 pub(crate) const DATA_PLANE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A replaced data plane keeps its idle connections for this long.
@@ -238,8 +258,8 @@ pub(crate) const DATA_PLANE_DRAIN_MAX: Duration = Duration::from_secs(60 * 60);
 pub(crate) const DATA_PLANE_HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Once the Services are known, the new data plane takes over after this time at the latest.
 pub(crate) const DATA_PLANE_TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
-/// A data plane that does not take a batch of changes in this time is replaced.
-pub(crate) const DATA_PLANE_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// A data plane gets this much more than [`PART_HANG_TIMEOUT`] for each change of a batch.
+pub(crate) const DATA_PLANE_TIME_PER_CHANGE: Duration = Duration::from_millis(5);
 /// Backoff before a failed data plane is started again.
 pub(crate) const DATA_PLANE_RESTART_FIRST: Duration = Duration::from_millis(20);
 pub(crate) const DATA_PLANE_RESTART_MAX: Duration = Duration::from_secs(10);

@@ -10,7 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use futures::FutureExt as _;
 
 /// The program writes log lines of this target before it continues.
-const FATAL: &str = "fatal";
+pub(crate) const FATAL: &str = "fatal";
 
 /// A contained panic, with its message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

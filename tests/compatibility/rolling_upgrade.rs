@@ -64,7 +64,10 @@ fn no_pod_restarts_and_no_acknowledged_write_is_lost() {
         Some(program) => (PathBuf::from(program), ""),
         // Beside other tests, a restart may take longer than the default grace, and replicas would
         // rightly move.
-        None => (PathBuf::from(KONTIKI), "--node-grace 300"),
+        None => (
+            PathBuf::from(KONTIKI),
+            "--node-grace 300 --lease-duration 300",
+        ),
     };
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();

@@ -13,6 +13,8 @@ use tokio_util::task::TaskTracker;
 use super::Agent;
 use crate::client::recorder::Recorder;
 use crate::config::Mode;
+use crate::health;
+use crate::kubelet_api::self_test::SelfTest;
 use crate::limits::DATA_PLANE_TAKEOVER_TIMEOUT;
 use crate::network::data_plane::{Predecessor, Supervisor};
 use crate::network::desired::Desired;
@@ -37,6 +39,7 @@ pub(super) struct Network<'a> {
     pub disabled: &'a Disabled,
     pub services: &'a Services,
     pub recorder: &'a Recorder,
+    pub self_test: &'a SelfTest,
     pub damage: Damage,
 }
 
@@ -55,7 +58,12 @@ impl Network<'_> {
         let services = self.services;
 
         let desired = Arc::new(Desired::default());
-        let supervisor = Supervisor::new(config, desired.clone(), predecessor);
+        let supervisor = Supervisor::new(
+            config,
+            desired.clone(),
+            predecessor,
+            runtime.health().clone(),
+        );
         let dns = self.listen_for_dns(&desired);
         let router = self.router(dns.as_ref(), desired.clone());
 
@@ -92,17 +100,35 @@ impl Network<'_> {
         let routed_ranges = self.ranges.filter(|_| config.network != Mode::Cni);
         let routes = routed_ranges.map(|ranges| {
             let damage = self.damage.clone();
-            routes::driver::follow(client(), config, self.node, ranges, outcome, damage)
+            routes::driver::follow(
+                client(),
+                config,
+                self.node,
+                ranges,
+                outcome,
+                damage,
+                &desired,
+            )
         });
+        let peers = routed_ranges
+            .is_none()
+            .then(|| routes::driver::follow_peers(client(), config, &desired));
 
         tokio::join!(
             Box::pin(runtime.keep_spare()),
-            services.follow(client(), router, host_ports, self.damage.clone()),
+            services.follow(
+                client(),
+                router,
+                host_ports,
+                self.damage.clone(),
+                runtime.health()
+            ),
             Box::pin(supervisor.run(runtime, config, &complete)),
             Box::pin(ingresses),
             OptionFuture::from(gateways),
             OptionFuture::from(dns),
             OptionFuture::from(routes),
+            OptionFuture::from(peers),
             completing,
         );
     }
@@ -113,10 +139,20 @@ impl Network<'_> {
             return None;
         }
 
-        let address = self.agent.runtime.gateway()?;
-        DnsListener::bind(address, desired)
-            .inspect_err(|error| tracing::error!(%error, "cannot serve DNS to pods"))
-            .ok()
+        let runtime = &self.agent.runtime;
+        let listener = DnsListener::bind(runtime.gateway()?, desired)
+            .inspect_err(|error| {
+                tracing::error!(%error, "cannot serve DNS to pods");
+                runtime.health().fails(health::Part::Dns, error);
+            })
+            .ok()?;
+
+        if let Ok((udp, _)) = listener.backends() {
+            self.self_test
+                .dns
+                .get_or_init(|| (udp.address, udp.port).into());
+        }
+        Some(listener)
     }
 
     fn router(&self, dns: Option<&DnsListener>, desired: Arc<Desired>) -> Router {

@@ -6,12 +6,14 @@
 //! objects and runs the [`jobs`].
 //!
 //! Each agent starts a data plane of its own release. In the [`succession`] it inherits the sockets
-//! of its predecessor, which accepts until the successor has everything, and then drains.
+//! of its predecessor, which accepts until the successor has everything, and then drains. While
+//! its agent is silent, it judges the [`staleness`] of its routes.
 
 mod channel;
 mod jobs;
 mod mirror;
 mod process;
+mod staleness;
 mod succession;
 mod supervisor;
 #[cfg(test)]

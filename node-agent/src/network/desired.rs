@@ -34,6 +34,8 @@ pub(crate) enum Group {
     Certificates,
     /// The Secrets with the users and passwords of Ingresses.
     Passwords,
+    /// One list without a name: the agents' ports of some other nodes that are ready.
+    Peers,
 }
 
 /// Something that the data plane serves. The next release finds inherited sockets by this JSON, so
@@ -107,8 +109,8 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.objects.is_empty() && self.ports.is_empty()
+    pub(crate) fn len(&self) -> usize {
+        self.objects.len() + self.ports.len()
     }
 }
 
@@ -128,6 +130,7 @@ struct State {
     /// The sockets that are served, inherited or closing.
     sockets: BTreeMap<Port, Weak<OwnedFd>>,
     closing: Vec<Socket>,
+    peers: Arc<Vec<SocketAddr>>,
 }
 
 impl Desired {
@@ -156,6 +159,15 @@ impl Desired {
             state.objects.insert(group, new);
         }
         self.changed.notify_one();
+    }
+
+    /// Sets [`Group::Peers`].
+    pub(crate) fn set_peers(&self, peers: Vec<SocketAddr>) {
+        if *self.state.lock().peers != peers {
+            let peers = Arc::new(peers);
+            self.state.lock().peers = peers.clone();
+            self.set(Group::Peers, [(Name::default(), peers)]);
+        }
     }
 
     /// Returns the socket that the port has already, or else binds a socket.

@@ -7,6 +7,7 @@
 mod cache;
 mod forwarder;
 pub(crate) mod message;
+pub(crate) mod probe;
 pub(crate) mod server;
 mod transport;
 mod zone;

@@ -12,7 +12,7 @@ pub(crate) mod health_ports;
 pub mod host_ports;
 pub mod kernel;
 mod load_balancer;
-mod machines;
+pub(crate) mod machines;
 mod node_ports;
 pub(crate) mod objects;
 pub(crate) mod router;

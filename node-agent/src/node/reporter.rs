@@ -35,6 +35,7 @@ use crate::device::Count;
 use crate::eviction::EVICTED;
 use crate::eviction::pressure::{Pressure, Texts, refusal};
 use crate::eviction::threshold::Signal;
+use crate::health::{self, Health};
 use crate::image::Images;
 use crate::io::{machine, spawn_blocking};
 use crate::limits::{
@@ -116,11 +117,12 @@ fn capacity(config: &AgentConfig) -> Allocatable {
 /// was needed.
 const FIREWALL_CONDITION: &str = "FirewallBlocksPods";
 
-/// Where the network's drivers say what is wrong.
-#[derive(Debug, Default)]
-pub(crate) struct NetworkReports {
+/// Where the network's drivers and the runtime say what is wrong.
+#[derive(Debug)]
+pub(crate) struct Reports {
     pub routes: watch::Sender<Outcome>,
     pub firewall: watch::Sender<Obstacle>,
+    pub health: Health,
 }
 
 pub(crate) struct NodeReporter {
@@ -133,6 +135,7 @@ pub(crate) struct NodeReporter {
     port: u16,
     network: watch::Receiver<Outcome>,
     firewall: watch::Receiver<Obstacle>,
+    health: Health,
     pressures: watch::Receiver<Vec<Pressure>>,
     devices: watch::Receiver<BTreeMap<String, Count>>,
     is_shutting_down: AtomicBool,
@@ -153,7 +156,7 @@ impl NodeReporter {
         images: Arc<dyn Images>,
         recorder: Recorder,
         port: u16,
-        network: &NetworkReports,
+        reports: &Reports,
         (pressures, devices): (
             watch::Receiver<Vec<Pressure>>,
             watch::Receiver<BTreeMap<String, Count>>,
@@ -169,8 +172,9 @@ impl NodeReporter {
             recorder,
             allocatable,
             port,
-            network: network.routes.subscribe(),
-            firewall: network.firewall.subscribe(),
+            network: reports.routes.subscribe(),
+            firewall: reports.firewall.subscribe(),
+            health: reports.health.clone(),
             pressures,
             devices,
             is_shutting_down: false.into(),
@@ -310,6 +314,11 @@ impl NodeReporter {
         let mut disk = self.disk_problem.subscribe();
         let mut network = self.network.clone();
         let mut firewall = self.firewall.clone();
+        let mut health = self.health.subscribe();
+        if matches!(self.health.state(), health::State::Failed(_)) {
+            // The part has failed since the registration.
+            health.mark_changed();
+        }
         let mut pressures = self.pressures.clone();
         let mut devices = self.devices.clone();
         let nodes = Api::<Node>::all(self.client.clone());
@@ -337,6 +346,7 @@ impl NodeReporter {
                 // The agent keeps the senders.
                 Ok(()) = network.changed() => {}
                 Ok(()) = firewall.changed() => {}
+                Ok(()) = health.changed() => {}
                 Ok(()) = pressures.changed() => {}
                 Ok(()) = devices.changed() => {}
                 Ok(()) = disk.changed() => {}
@@ -458,6 +468,7 @@ impl NodeReporter {
                 existing,
                 &self.network.borrow(),
                 &self.firewall.borrow(),
+                &self.health.state(),
                 &self.pressures.borrow(),
                 self.why_not_ready().as_deref(),
                 now,
@@ -614,12 +625,13 @@ fn amounts(allocatable: &Allocatable) -> BTreeMap<String, Quantity> {
         .collect()
 }
 
-/// The conditions of a kubelet and those of its network, plus the existing ones of other
-/// components.
+/// The conditions of a kubelet and those of the agent's other parts, plus the existing ones of
+/// other components.
 fn conditions(
     existing: Option<&NodeStatus>,
     network: &Outcome,
     firewall: &Obstacle,
+    parts: &health::State,
     pressures: &[Pressure],
     why_not_ready: Option<&str>,
     now: Timestamp,
@@ -651,6 +663,16 @@ fn conditions(
         )),
     };
 
+    let degraded = match parts {
+        health::State::Failed(why) => (health::CONDITION, "True", "PartFailed", why.as_str()),
+        health::State::Working | health::State::Starting(_) => (
+            health::CONDITION,
+            "False",
+            "NoPartFailed",
+            "no part of the node agent has failed",
+        ),
+    };
+
     let pressure = |pressure: Pressure| {
         let is_present = pressures.contains(&pressure);
         let Texts {
@@ -680,6 +702,7 @@ fn conditions(
         .chain([ready])
         .chain(network)
         .chain(firewall)
+        .chain([degraded])
         .collect();
 
     let condition = |(type_, status, reason, message): (&str, &str, &str, &str)| {

@@ -131,8 +131,8 @@ pub(super) fn class_path(parent: &Path, qos: QosClass) -> PathBuf {
     }
 }
 
-/// The cgroup of all shims. It is not below the agent's, which systemd kills with the service, nor
-/// below a pod's.
+/// The cgroup of all shims and data planes. It is not below the agent's, which systemd kills with
+/// the service, nor below a pod's.
 pub(super) fn shim_path(parent: &Path) -> PathBuf {
     parent.join("shims")
 }

@@ -1,5 +1,6 @@
 //! The agent's side of the runtime: one [`Runtime`] per node, with a connection to each pod's shim.
 
+mod checks;
 mod cni_records;
 mod confinement;
 mod connection;
@@ -33,11 +34,14 @@ use super::error::{RuntimeError, Stage, StartError};
 use super::journal::{pods_dir, state_dir};
 use super::limits::EVENT_QUEUE_LEN;
 use super::network::{Cni, NodeNetwork};
-use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Seccomp, Started};
+use super::plan::{
+    CgroupLimits, ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Seccomp, Started,
+};
 use super::protocol::{
     Answer, Call, HAS_DEVICES, HAS_HOOKS, HAS_PROFILES, HAS_RAW_BYTES, SHARES_PIDS,
 };
 use super::{lease, raw_bytes};
+use crate::health::Health;
 use crate::io::removal::remove_tree;
 
 #[derive(Debug, Clone)]
@@ -106,6 +110,7 @@ struct Inner {
     network: NodeNetwork,
     cni_records: CniRecords,
     warnings: Mutex<Vec<String>>,
+    health: Health,
     pods: Mutex<HashMap<String, Arc<Pod>>>,
     spare: Mutex<Option<EmptySandbox>>,
     sandbox_wanted: Notify,
@@ -164,6 +169,7 @@ impl Runtime {
                 network,
                 cni_records: CniRecords::default(),
                 warnings: Mutex::new(warnings),
+                health: Health::default(),
                 pods: Mutex::default(),
                 spare: Mutex::default(),
                 sandbox_wanted: Notify::new(),
@@ -190,6 +196,18 @@ impl Runtime {
     pub(crate) async fn sealed_program(&self) -> io::Result<String> {
         let inner = self.inner.clone();
         crate::io::spawn_blocking(move || inner.program.sealed_path()).await?
+    }
+
+    /// Moves a process out of the agent's cgroup, which its service manager expects to be empty
+    /// after the agent's end.
+    pub(crate) async fn move_beside_shims(&self, pid: u32) -> io::Result<()> {
+        let inner = self.inner.clone();
+        let attach = move || {
+            let shims = cgroup::shim_path(&inner.config.cgroup_parent);
+            inner.driver.create(&shims, &CgroupLimits::default())?;
+            inner.driver.attach(&shims, pid, false)
+        };
+        crate::io::spawn_blocking(attach).await?
     }
 
     pub(crate) fn network(&self) -> &NodeNetwork {

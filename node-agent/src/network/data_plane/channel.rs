@@ -9,7 +9,6 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
 use rustix::net::{
@@ -37,7 +36,8 @@ pub(super) enum Order {
     /// Starts to serve a port, or changes how. The frame carries the port's socket.
     Serve(Port, Arc<Job>),
     Close(Port),
-    /// Carries out the orders since the last commit. The answer is [`Done`].
+    /// Carries out the orders since the last commit. The answer is [`Done`]. Without any orders,
+    /// it is a ping.
     Commit,
     /// Replaces the predecessor in this run directory. The answer is [`Done`].
     TakeOver(PathBuf),
@@ -53,8 +53,6 @@ pub(super) struct Settings {
     pub cluster_domain: String,
     pub resolv_conf: Option<PathBuf>,
     pub trusted_proxies: Vec<String>,
-    /// After this long without an agent, the data plane closes all ports except for DNS.
-    pub unattended_max: Duration,
 }
 
 /// A message that has arrived, with the descriptor that its sender has attached.

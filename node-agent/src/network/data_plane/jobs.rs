@@ -11,6 +11,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_rules::network::Network;
+use rustix::net::{Shutdown, sockopt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -32,8 +33,11 @@ use crate::supervision::essential;
 pub(super) struct Jobs {
     pub mirror: Mirror,
     running: BTreeMap<Port, Running>,
+    /// The ports that refuse clients for now.
+    closed: BTreeMap<Port, Closed>,
+    settings: Settings,
     resolver: Arc<Resolver>,
-    ingress: Arc<Proxy>,
+    ingress: IngressProxy,
     connections: Connections,
     /// Ends the DNS connections.
     retired: CancellationToken,
@@ -41,10 +45,23 @@ pub(super) struct Jobs {
 
 /// The server of one port.
 struct Running {
+    job: Arc<Job>,
     accepting: AbortOnDropHandle<()>,
     /// The socket is kept for the successor.
     socket: Option<OwnedFd>,
     gateway: Option<Gateway>,
+}
+
+/// What it takes to serve a port again.
+struct Closed {
+    job: Arc<Job>,
+    socket: Option<OwnedFd>,
+}
+
+/// The proxy of all Ingresses, and its own connections.
+struct IngressProxy {
+    proxy: Arc<Proxy>,
+    connections: Connections,
 }
 
 /// What lets a Gateway's port change its rules, or close its own connections.
@@ -54,33 +71,22 @@ struct Gateway {
 }
 
 impl Jobs {
-    pub(super) fn new(settings: &Settings) -> io::Result<Self> {
+    pub(super) fn new(settings: Settings) -> io::Result<Self> {
         let mirror = Mirror::new()?;
         let connections = Connections::default();
-        let domain = &settings.cluster_domain;
-
         let resolver = Resolver::new(
             mirror.services.clone(),
-            domain,
+            &settings.cluster_domain,
             settings.resolv_conf.as_deref(),
         );
-        let trusted = settings
-            .trusted_proxies
-            .iter()
-            .filter_map(|range| Network::parse(range));
-        let ingresses = Ingresses::new(
-            mirror.table.subscribe(),
-            mirror.passwords.subscribe(),
-            TrustedProxies(trusted.collect()),
-            domain,
-        );
-        let rules = Rules::Ingresses(Box::new(ingresses));
 
         Ok(Self {
-            ingress: Proxy::new(rules, mirror.services.clone(), connections.clone()),
+            ingress: IngressProxy::new(&settings, &mirror, connections.part()),
             resolver: Arc::new(resolver),
             running: BTreeMap::new(),
+            closed: BTreeMap::new(),
             retired: CancellationToken::new(),
+            settings,
             connections,
             mirror,
         })
@@ -95,13 +101,13 @@ impl Jobs {
     pub(super) async fn serve(
         &mut self,
         port: Port,
-        job: &Job,
+        job: Arc<Job>,
         socket: Option<OwnedFd>,
     ) -> io::Result<()> {
-        let listener = || TcpListener::from_std(duplicate(socket.as_ref())?.into());
+        let listener = || listen(duplicate(socket.as_ref())?);
         let mut gateway = None;
 
-        let accepting: BoxFuture<'static, ()> = match job {
+        let accepting: BoxFuture<'static, ()> = match &*job {
             Job::DnsOverUdp => {
                 let socket = UdpSocket::from_std(duplicate(socket.as_ref())?.into())?;
                 serve_datagrams(socket, self.resolver.clone()).boxed()
@@ -112,7 +118,7 @@ impl Jobs {
             }
             Job::Ingress { is_encrypted } => {
                 let tls = is_encrypted.then(|| server::tls(self.mirror.certificates.subscribe()));
-                server::serve(listener()?, tls, self.ingress.clone()).boxed()
+                server::serve(listener()?, tls, self.ingress.proxy.clone()).boxed()
             }
             Job::Gateway { number, listeners } => {
                 let rules = GatewayPort::new(*number, listeners.clone());
@@ -121,6 +127,7 @@ impl Jobs {
                     && old.is_encrypted() == rules.is_encrypted()
                 {
                     old.rules.send_replace(rules);
+                    self.running.entry(port).and_modify(|old| old.job = job);
                     return Ok(());
                 }
 
@@ -139,6 +146,7 @@ impl Jobs {
         self.close(&port).await;
         let accepting = tokio::spawn(essential("a port of the data plane", accepting));
         let running = Running {
+            job,
             accepting: AbortOnDropHandle::new(accepting),
             socket,
             gateway,
@@ -154,6 +162,7 @@ impl Jobs {
     /// Stops serving a port, and returns when its socket is closed. The connections of a Gateway
     /// end, and all other connections go on.
     pub(super) async fn close(&mut self, port: &Port) {
+        self.closed.remove(port);
         let Some(running) = self.running.remove(port) else {
             return;
         };
@@ -168,10 +177,58 @@ impl Jobs {
 
     /// Closes the ports that clients outside use, so that they turn to another node. DNS stays,
     /// because this node's pods have no other resolver.
-    pub(super) fn close_all_but_dns(&mut self) {
-        self.running
-            .retain(|port, _| matches!(port, Port::DnsOverUdp(_) | Port::DnsOverTcp(_)));
-        self.connections.draining.cancel();
+    pub(super) fn refuse_outside_clients(&mut self) {
+        let is_outside = |port: &Port| !matches!(port, Port::DnsOverUdp(_) | Port::DnsOverTcp(_));
+        let outside: Vec<_> = self
+            .running
+            .extract_if(.., |port, _| is_outside(port))
+            .collect();
+        if outside.is_empty() {
+            return;
+        }
+        tracing::warn!("the node's Lease has expired without its agent: refusing outside clients");
+
+        for (port, running) in outside {
+            running.accepting.abort();
+            if let Some(gateway) = &running.gateway {
+                gateway.connections.draining.cancel();
+            }
+            // An agent that hangs holds the socket too, so closing this copy would refuse nobody.
+            if let Some(socket) = &running.socket {
+                let _ = rustix::net::shutdown(socket, Shutdown::Read);
+            }
+
+            let Running { job, socket, .. } = running;
+            self.closed.insert(port, Closed { job, socket });
+        }
+
+        let fresh = IngressProxy::new(&self.settings, &self.mirror, self.connections.part());
+        let stale = std::mem::replace(&mut self.ingress, fresh);
+        stale.connections.draining.cancel();
+    }
+
+    /// Undoes [`Self::refuse_outside_clients`]. A port that another program has taken meanwhile
+    /// stays closed until the next call.
+    pub(super) async fn reopen(&mut self) {
+        for (port, closed) in std::mem::take(&mut self.closed) {
+            let served = match closed.socket.as_ref().map(OwnedFd::try_clone).transpose() {
+                Ok(socket) => self.serve(port.clone(), closed.job.clone(), socket).await,
+                Err(error) => Err(error),
+            };
+
+            match served {
+                Ok(()) => tracing::info!(?port, "serving outside clients again"),
+                Err(error) => {
+                    tracing::warn!(%error, ?port, "cannot reopen a port, retrying");
+                    self.closed.insert(port, closed);
+                }
+            }
+        }
+    }
+
+    /// Frees the addresses of the closed ports, for an agent that binds them anew.
+    pub(super) fn drop_closed_ports(&mut self) {
+        self.closed.clear();
     }
 
     /// Stops accepting, and waits for the requests that are under way.
@@ -191,6 +248,27 @@ impl Drop for Jobs {
     fn drop(&mut self) {
         self.retired.cancel();
         self.connections.close();
+    }
+}
+
+impl IngressProxy {
+    fn new(settings: &Settings, mirror: &Mirror, connections: Connections) -> Self {
+        let trusted = settings
+            .trusted_proxies
+            .iter()
+            .filter_map(|range| Network::parse(range));
+        let ingresses = Ingresses::new(
+            mirror.table.subscribe(),
+            mirror.passwords.subscribe(),
+            TrustedProxies(trusted.collect()),
+            &settings.cluster_domain,
+        );
+
+        let rules = Rules::Ingresses(Box::new(ingresses));
+        Self {
+            proxy: Proxy::new(rules, mirror.services.clone(), connections.clone()),
+            connections,
+        }
     }
 }
 
@@ -214,6 +292,16 @@ fn duplicate(socket: Option<&OwnedFd>) -> io::Result<OwnedFd> {
     socket
         .expect("invariant: a listening job comes with its socket")
         .try_clone()
+}
+
+/// Makes a listener of a socket, also if a data plane has shut the socket down.
+fn listen(socket: OwnedFd) -> io::Result<TcpListener> {
+    if !sockopt::socket_acceptconn(&socket)? {
+        // A shutdown releases a port that the kernel has chosen. With any other port, this fails.
+        let _ = rustix::net::bind(&socket, &rustix::net::getsockname(&socket)?);
+        rustix::net::listen(&socket, i32::MAX)?;
+    }
+    TcpListener::from_std(socket.into())
 }
 
 async fn keep_announcing(address: IpAddr) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Secret;
@@ -25,6 +26,7 @@ pub(super) struct Mirror {
     pub table: watch::Sender<Arc<Table>>,
     pub certificates: watch::Sender<Arc<Certificates>>,
     pub passwords: watch::Sender<Passwords>,
+    pub peers: Arc<Vec<SocketAddr>>,
 
     ingresses: BTreeMap<Name, Arc<Ingress>>,
     classes: BTreeMap<Name, Arc<IngressClass>>,
@@ -48,6 +50,7 @@ impl Mirror {
             table: watch::Sender::default(),
             certificates: watch::Sender::new(Arc::new(none)),
             passwords: watch::Sender::default(),
+            peers: Arc::default(),
             ingresses: BTreeMap::new(),
             classes: BTreeMap::new(),
             keys: BTreeMap::new(),
@@ -89,6 +92,7 @@ impl Mirror {
                 let users = parse::<Secret>(&name, json).map(|it| Arc::new(UserLists::new(&it)));
                 self.passwords.send_modify(|all| replace(all, name, users));
             }
+            Group::Peers => self.peers = parse(&name, json).unwrap_or_default(),
         }
     }
 

@@ -1,19 +1,19 @@
 //! The life of a data plane: it follows its agent, waits for a successor, and drains.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
 
 use std::convert::Infallible;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::time::Duration;
 
 use tokio::net::UnixStream;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::channel::{Channel, Done, Frame, Order};
 use super::jobs::Jobs;
+use super::staleness::Staleness;
 use super::succession::Handover;
-use crate::limits::DATA_PLANE_CHECK_INTERVAL;
+use crate::limits::{DATA_PLANE_CHECK_INTERVAL, DATA_PLANE_PING_INTERVAL};
 use crate::runtime;
 
 /// The process that an agent starts with [`AgentConfig::data_plane_arguments`].
@@ -49,15 +49,21 @@ impl DataPlane {
     }
 }
 
+/// What a data plane has once it has taken over.
+struct Charge {
+    handover: Handover,
+    staleness: Staleness,
+}
+
 /// Runs the whole life of a data plane. An error ends it at once, and its agent starts another.
 pub(super) async fn serve(mut agent: Channel) -> io::Result<()> {
     let Order::Start(settings) = agent.receive().await?.message else {
         return Err(io::Error::other("the first order has no settings"));
     };
-    let mut jobs = Jobs::new(&settings)?;
-    let mut handover = None;
+    let mut jobs = Jobs::new(settings)?;
+    let mut charge = None;
 
-    let Err(end) = follow(&mut agent, &mut jobs, &mut handover).await;
+    let Err(end) = follow(&mut agent, &mut jobs, &mut charge).await;
     let has_agent_gone = matches!(
         end.kind(),
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
@@ -67,30 +73,39 @@ pub(super) async fn serve(mut agent: Channel) -> io::Result<()> {
     }
 
     // A data plane that has not taken over leaves the ports to its predecessor.
-    if let Some(handover) = handover {
-        await_successor(handover, &mut jobs, settings.unattended_max).await;
+    if let Some(charge) = charge {
+        await_successor(charge, &mut jobs).await;
     }
     jobs.drain().await;
     Ok(())
 }
 
-/// Carries out the agent's orders until an error occurs. Sets `handover` once it has taken over.
+/// Carries out the agent's orders until an error occurs. Sets `charge` once it has taken over.
 async fn follow(
     agent: &mut Channel,
     jobs: &mut Jobs,
-    handover: &mut Option<Handover>,
+    charge: &mut Option<Charge>,
 ) -> io::Result<Infallible> {
     // An agent that ends halfway through a batch must not leave half of it in force.
     let mut batch = Vec::new();
     loop {
-        let frame: Frame<Order> = agent.receive().await?;
+        let frame = match charge {
+            Some(charge) => await_order(agent, jobs, &mut charge.staleness).await?,
+            None => agent.receive().await?,
+        };
+
         match &frame.message {
             Order::Commit => {
                 commit(std::mem::take(&mut batch), jobs).await?;
+                // The answer must also prove that the threads run which serve the ports.
+                tokio::spawn(async {}).await?;
                 agent.send(&Done, None).await?;
             }
             Order::TakeOver(run_dir) => {
-                *handover = Some(Handover::offer(run_dir)?);
+                *charge = Some(Charge {
+                    handover: Handover::offer(run_dir)?,
+                    staleness: Staleness::new(run_dir),
+                });
                 agent.send(&Done, None).await?;
             }
             Order::Start(_) | Order::Object(..) | Order::Serve(..) | Order::Close(_) => {
@@ -100,6 +115,26 @@ async fn follow(
     }
 }
 
+/// Receives the next order. An agent that misses its pings hangs, and counts as gone meanwhile.
+async fn await_order(
+    agent: &mut Channel,
+    jobs: &mut Jobs,
+    staleness: &mut Staleness,
+) -> io::Result<Frame<Order>> {
+    let silence = async {
+        sleep(DATA_PLANE_PING_INTERVAL + DATA_PLANE_CHECK_INTERVAL).await;
+        staleness.watch(jobs).await
+    };
+    let frame = tokio::select! {
+        biased;
+        frame = agent.receive() => frame?,
+        never = silence => match never {},
+    };
+
+    staleness.reset(jobs).await;
+    Ok(frame)
+}
+
 /// Carries out a batch. Its objects come first, and take effect before a port is served.
 async fn commit(batch: Vec<Frame<Order>>, jobs: &mut Jobs) -> io::Result<()> {
     for frame in batch {
@@ -107,7 +142,7 @@ async fn commit(batch: Vec<Frame<Order>>, jobs: &mut Jobs) -> io::Result<()> {
             Order::Object(group, name, json) => jobs.mirror.set(group, name, json.as_deref()),
             Order::Serve(port, job) => {
                 jobs.mirror.publish();
-                jobs.serve(port, &job, frame.descriptor).await?;
+                jobs.serve(port, job, frame.descriptor).await?;
             }
             Order::Close(port) => jobs.close(&port).await,
             Order::Start(_) | Order::Commit | Order::TakeOver(_) => {
@@ -120,24 +155,41 @@ async fn commit(batch: Vec<Frame<Order>>, jobs: &mut Jobs) -> io::Result<()> {
 }
 
 /// Goes on serving, and lends the sockets to each agent that asks, until it is replaced.
-async fn await_successor(mut handover: Handover, jobs: &mut Jobs, unattended_max: Duration) {
+async fn await_successor(charge: Charge, jobs: &mut Jobs) {
+    let Charge {
+        mut handover,
+        mut staleness,
+    } = charge;
     handover.note_agent_has_gone();
-    let mut unattended_since = Instant::now();
 
-    while !handover.is_replaced() {
-        tokio::select! {
-            Some(mut agent) = handover.accept() => {
-                if Handover::lend(&mut agent, jobs.sockets()).await.is_ok() {
-                    agent.closed().await;
-                }
-                handover.note_agent_has_gone();
-                unattended_since = Instant::now();
+    loop {
+        let mut agent = tokio::select! {
+            Some(agent) = handover.accept() => agent,
+            () = await_replacement(&handover) => break,
+            never = staleness.watch(jobs) => match never {},
+        };
+
+        // The agent may be of a release that expects each inherited socket to listen.
+        jobs.drop_closed_ports();
+        if Handover::lend(&mut agent, jobs.sockets()).await.is_ok() {
+            tokio::select! {
+                () = agent.closed() => {}
+                never = staleness.watch(jobs) => match never {},
             }
-            () = sleep(DATA_PLANE_CHECK_INTERVAL) => {}
         }
 
-        if unattended_since.elapsed() > unattended_max {
-            jobs.close_all_but_dns();
+        handover.note_agent_has_gone();
+        if handover.is_replaced() {
+            break;
         }
+    }
+
+    // The successor shares the sockets that it had borrowed before they were closed.
+    staleness.reset(jobs).await;
+}
+
+async fn await_replacement(handover: &Handover) {
+    while !handover.is_replaced() {
+        sleep(DATA_PLANE_CHECK_INTERVAL).await;
     }
 }

@@ -1,4 +1,5 @@
-//! The agent's side of its data plane: starts it, keeps it informed, and replaces it if it fails.
+//! The agent's side of its data plane: starts it, keeps it informed, and replaces it if it fails
+//! or hangs.
 
 #![allow(
     clippy::disallowed_methods,
@@ -11,21 +12,23 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kontiki_rules::backoff::Backoff;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, ChildStderr, Command};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::channel::{Channel, Done, Order, Settings};
 use super::process;
 use super::succession::{self, Predecessor};
 use crate::config::AgentConfig;
+use crate::health::{Health, Part, unless_hung};
 use crate::limits::{
-    DATA_PLANE_ANSWER_TIMEOUT, DATA_PLANE_RESTART_FIRST, DATA_PLANE_RESTART_MAX,
-    DATA_PLANE_UNATTENDED_MAX,
+    DATA_PLANE_FAILURE_MEMORY, DATA_PLANE_PING_INTERVAL, DATA_PLANE_RESTART_FIRST,
+    DATA_PLANE_RESTART_MAX, DATA_PLANE_TIME_PER_CHANGE, PART_HANG_TIMEOUT,
 };
 use crate::network::desired::{self, Batch, Desired, Port, Served};
 use crate::network::services::Backend;
@@ -41,6 +44,9 @@ pub(crate) struct Supervisor {
     pub(super) is_separate: bool,
     /// The previous agent's data plane, until the agent's own has taken over.
     pub(super) predecessor: Option<Predecessor>,
+    pub(super) health: Health,
+    /// When a data plane of this agent has last failed.
+    pub(super) failed_at: Option<Instant>,
 }
 
 impl Supervisor {
@@ -48,6 +54,7 @@ impl Supervisor {
         config: &AgentConfig,
         desired: Arc<Desired>,
         predecessor: Predecessor,
+        health: Health,
     ) -> Self {
         for (port, socket) in &predecessor.sockets {
             desired.inherit(port.clone(), socket);
@@ -62,11 +69,12 @@ impl Supervisor {
                 cluster_domain: config.cluster_domain.clone(),
                 resolv_conf: config.resolv_conf.as_ref().map(absolute),
                 trusted_proxies: trusted.map(ToString::to_string).collect(),
-                unattended_max: DATA_PLANE_UNATTENDED_MAX,
             },
             run_dir: absolute(&config.run_dir),
             is_separate: config.data_plane_arguments.is_some(),
             predecessor: Some(predecessor),
+            health,
+            failed_at: None,
         }
     }
 
@@ -107,7 +115,17 @@ impl Supervisor {
                 delays.reset();
             }
             tracing::error!(%error, "the data plane has failed, restarting it");
+            self.note_failure(&error);
             sleep(delays.next_delay()).await;
+        }
+    }
+
+    /// Reports a failure, unless it is a single crash that the restart repairs.
+    fn note_failure(&mut self, error: &io::Error) {
+        let previous = self.failed_at.replace(Instant::now());
+        let is_repeated = previous.is_some_and(|at| at.elapsed() < DATA_PLANE_FAILURE_MEMORY);
+        if is_repeated || !self.health.is_working(Part::DataPlane) {
+            self.health.fails(Part::DataPlane, error);
         }
     }
 
@@ -123,6 +141,12 @@ impl Supervisor {
         // agent's end.
         let log = child.stderr.take().expect("invariant: stderr is piped");
         tokio::spawn(relay_log(log));
+
+        if let Some(pid) = child.id()
+            && let Err(error) = runtime.move_beside_shims(pid).await
+        {
+            tracing::warn!(%error, "the data plane stays in the agent's cgroup");
+        }
 
         let Err(error) = self.inform(Channel::new(own), complete).await;
         child.kill().await?;
@@ -152,22 +176,35 @@ impl Supervisor {
             .await?;
         self.desired.resend_all();
 
+        let started = Instant::now();
         let mut has_taken_over = false;
+        let mut pinged_at = started;
         loop {
             // The token is read first, so that the batch has all that was set before completion.
             let is_complete = complete.is_cancelled();
             let batch = self.desired.take_batch();
-            if !batch.is_empty() {
-                timeout(DATA_PLANE_ANSWER_TIMEOUT, send(&mut channel, batch)).await??;
+            let changes = u32::try_from(batch.len()).unwrap_or(u32::MAX);
+            if changes > 0 || pinged_at.elapsed() >= DATA_PLANE_PING_INTERVAL {
+                let timeout = PART_HANG_TIMEOUT + DATA_PLANE_TIME_PER_CHANGE * changes;
+                answered_within(timeout, send(&mut channel, batch)).await?;
+                pinged_at = Instant::now();
             }
 
             if is_complete && !has_taken_over {
-                timeout(DATA_PLANE_ANSWER_TIMEOUT, self.take_over(&mut channel)).await??;
+                answered_within(PART_HANG_TIMEOUT, self.take_over(&mut channel)).await?;
                 has_taken_over = true;
             }
 
+            // After a failure, a data plane must last a while, or a crash loop would look healthy.
+            let is_steady = self.failed_at.is_none() || started.elapsed() > DATA_PLANE_RESTART_MAX;
+            if has_taken_over && is_steady {
+                self.health.works(Part::DataPlane);
+            }
+
+            let ping_at = pinged_at + DATA_PLANE_PING_INTERVAL;
             tokio::select! {
                 () = self.desired.changed() => {}
+                () = tokio::time::sleep_until(ping_at) => {}
                 () = complete.cancelled(), if !has_taken_over => {}
                 () = channel.closed() => return Err(io::Error::other("it has ended")),
             }
@@ -207,6 +244,14 @@ async fn relay_log(log: ChildStderr) {
         let _ = output.write_all(&line).await;
         line.clear();
     }
+}
+
+async fn answered_within(
+    timeout: Duration,
+    exchange: impl Future<Output = io::Result<()>>,
+) -> io::Result<()> {
+    let hangs = || io::Error::other(format!("it has not answered for {} s", timeout.as_secs()));
+    unless_hung(timeout, exchange).await.ok_or_else(hangs)?
 }
 
 /// Sends a batch, and waits until the data plane has carried it out.

@@ -11,8 +11,9 @@ use tokio::time::{Duration, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::channel::{Channel, Settings};
+use super::jobs::Jobs;
 use super::{Predecessor, Supervisor, process};
-use crate::limits::DATA_PLANE_UNATTENDED_MAX;
+use crate::health::Health;
 use crate::network::desired::{self, Desired, Job, Port};
 use crate::network::services::ServiceName;
 use crate::network::services::router::PORTS_FILE;
@@ -30,10 +31,6 @@ struct Agent {
 
 impl Agent {
     async fn start(run_dir: &Path, name: &str) -> Self {
-        Self::with_patience(run_dir, name, DATA_PLANE_UNATTENDED_MAX).await
-    }
-
-    async fn with_patience(run_dir: &Path, name: &str, unattended_max: Duration) -> Self {
         let desired = Arc::new(Desired::default());
         let predecessor = Predecessor::find(run_dir).await;
         for (port, socket) in &predecessor.sockets {
@@ -53,15 +50,12 @@ impl Agent {
 
         let mut supervisor = Supervisor {
             desired,
-            settings: Settings {
-                cluster_domain: "cluster.local".to_owned(),
-                resolv_conf: None,
-                trusted_proxies: Vec::new(),
-                unattended_max,
-            },
+            settings: settings(),
             run_dir: run_dir.to_owned(),
             is_separate: true,
             predecessor: Some(predecessor),
+            health: Health::default(),
+            failed_at: None,
         };
         let (own, other) = UnixStream::pair().unwrap();
         let complete = CancellationToken::new();
@@ -99,6 +93,14 @@ impl Agent {
     async fn await_end_of_data_plane(&mut self) {
         let ended = timeout(TIMEOUT, &mut self.data_plane).await;
         ended.unwrap().unwrap().unwrap();
+    }
+}
+
+fn settings() -> Settings {
+    Settings {
+        cluster_domain: "cluster.local".to_owned(),
+        resolv_conf: None,
+        trusted_proxies: Vec::new(),
     }
 }
 
@@ -165,14 +167,22 @@ async fn a_data_plane_gives_way_to_an_agent_that_does_not_know_it() {
 }
 
 #[tokio::test]
-async fn a_data_plane_without_an_agent_closes_its_public_ports_in_the_end() {
-    let dir = tempfile::tempdir().unwrap();
-    let old = Agent::with_patience(dir.path(), "old", Duration::ZERO).await;
-    let mut old = old.in_charge(dir.path()).await;
-    assert_eq!(ask(old.address).await.unwrap(), "old");
+async fn a_closed_port_refuses_although_the_agent_holds_its_socket_and_reopens_at_its_address() {
+    let held_by_agent = Arc::new(desired::listen_for_tcp(([127, 0, 0, 1], 0).into()).unwrap());
+    let address = desired::local_address(&held_by_agent).unwrap();
+    let job = Arc::new(Job::HealthCheck {
+        response: "served".to_owned(),
+    });
+    let mut jobs = Jobs::new(settings()).unwrap();
+    let socket = held_by_agent.try_clone().ok();
+    jobs.serve(Port::Ingress(address), job, socket)
+        .await
+        .unwrap();
 
-    old.kill().await;
-    until(async || ask(old.address).await.is_err()).await;
+    jobs.refuse_outside_clients();
+    let refusal = ask(address).await.unwrap_err();
+    assert_eq!(refusal.kind(), std::io::ErrorKind::ConnectionRefused);
 
-    assert!(!old.data_plane.is_finished(), "it would go on with DNS");
+    jobs.reopen().await;
+    assert_eq!(ask(address).await.unwrap(), "served");
 }

@@ -25,6 +25,7 @@ use super::table::{Changes, Table};
 use crate::client::recorder::Recorder;
 use crate::client::watch::{Kind, watch_all};
 use crate::config::AgentConfig;
+use crate::health::{self, Health};
 use crate::limits::{POLICY_EVENTS_AT_ONCE, POLICY_RULES_RETRY};
 use crate::network::host::Damage;
 use crate::network::pod_rules::{OwnPod, Secured};
@@ -67,6 +68,7 @@ pub(crate) async fn follow(
     disabled: &Disabled,
     recorder: Recorder,
     mut damage: Damage,
+    health: Health,
 ) {
     let node_name = &config.node_name;
     let bridge = &config.bridge;
@@ -116,7 +118,7 @@ pub(crate) async fn follow(
         let is_complete = sources.keys().all(|source| state.complete.contains(source));
         // Incomplete rules would cut connections that are allowed.
         if is_complete {
-            state.write().await;
+            state.write(&health).await;
         }
     }
 }
@@ -297,9 +299,10 @@ impl State {
     }
 
     /// Changes the kernel's rules, and answers the pods that wait for them.
-    async fn write(&mut self) {
+    async fn write(&mut self, health: &Health) {
         let changes = self.table.update();
-        let result = self.write_changes(changes).await;
+        let writing = self.write_changes(changes);
+        let result = health.track(health::Part::PolicyRules, writing).await;
         if let Err(error) = &result {
             tracing::warn!(%error, "cannot change the rules of network policies, retrying");
             self.kernel = Kernel::Unknown;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::Arc;
 
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt as _};
 use k8s_openapi::api::core::v1;
 use kube::api::{Patch, PatchParams};
 use kube::runtime::watcher::{self, Event};
@@ -23,8 +23,10 @@ use crate::client::api_backoff::retry;
 use crate::client::watch::watch_all;
 use crate::config::{AgentConfig, Mode};
 use crate::limits::{
-    LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT, NODE_EVENTS_AT_ONCE, NODES_PER_PAGE, POD_ROUTES_CHECK,
+    DATA_PLANE_PEERS_MAX, LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT, NODE_EVENTS_AT_ONCE,
+    NODES_PER_PAGE, POD_ROUTES_CHECK,
 };
+use crate::network::desired::Desired;
 use crate::network::host::Damage;
 use crate::runtime::network::netlink::PublicKey;
 
@@ -43,10 +45,9 @@ pub(crate) async fn follow(
     pods: Networks,
     outcome: &watch::Sender<Outcome>,
     mut damage: Damage,
+    desired: &Desired,
 ) {
-    let watched = watcher::Config::default().page_size(NODES_PER_PAGE);
-    let events = watch_all::<Node>(&client, watched);
-    let mut events = std::pin::pin!(events.ready_chunks(NODE_EVENTS_AT_ONCE));
+    let mut events = std::pin::pin!(watch_others(&client, &config.node_name));
 
     let mut nodes = None;
     let mut listed = Nodes::new();
@@ -54,10 +55,7 @@ pub(crate) async fn follow(
     loop {
         tokio::select! {
             Some(events) = events.next() => {
-                let log = |error: &watcher::Error| tracing::debug!(%error, "restarting the watch on nodes");
-                let events = events.into_iter().filter_map(|event| event.inspect_err(log).ok());
-                let others = events.filter(|event| name(event).is_none_or(|name| name != config.node_name));
-                others.for_each(|event| apply(event, &mut nodes, &mut listed));
+                events.into_iter().for_each(|event| apply(event, &mut nodes, &mut listed));
             }
             Ok(()) = damage.rules.changed() => reconciler.kernel.lock().forget_rules(),
             Ok(()) = damage.links.changed() => {}
@@ -66,6 +64,7 @@ pub(crate) async fn follow(
 
         // With an incomplete list, connections to other nodes would break.
         let Some(nodes) = &nodes else { continue };
+        desired.set_peers(peers(nodes));
         reconciler.write(nodes, outcome).await;
 
         if reconciler.finds_bad_link(nodes).await {
@@ -79,6 +78,45 @@ pub(crate) async fn follow(
             reconciler.write(nodes, outcome).await;
         }
     }
+}
+
+/// Does only the part of [`follow`] that tells the data plane about other nodes. Never returns.
+pub(crate) async fn follow_peers(client: Client, config: &AgentConfig, desired: &Desired) {
+    let mut events = std::pin::pin!(watch_others(&client, &config.node_name));
+    let mut nodes = None;
+    let mut listed = Nodes::new();
+
+    while let Some(events) = events.next().await {
+        for event in events {
+            apply(event, &mut nodes, &mut listed);
+        }
+        if let Some(nodes) = &nodes {
+            desired.set_peers(peers(nodes));
+        }
+    }
+}
+
+/// Watches all nodes but this one, and yields the events that have arrived together.
+fn watch_others(client: &Client, own: &str) -> impl Stream<Item = Vec<Event<Node>>> {
+    let watched = watcher::Config::default().page_size(NODES_PER_PAGE);
+    let events = watch_all::<Node>(client, watched).ready_chunks(NODE_EVENTS_AT_ONCE);
+
+    events.map(move |events| {
+        let log = |error: &watcher::Error| tracing::debug!(%error, "restarting the watch on nodes");
+        let events = events.into_iter().filter_map(|it| it.inspect_err(log).ok());
+        events
+            .filter(|event| name(event).is_none_or(|name| name != own))
+            .collect()
+    })
+}
+
+/// Returns the agents' ports of some ready nodes.
+fn peers(nodes: &Nodes) -> Vec<SocketAddr> {
+    let ready = nodes.values().filter(|location| location.is_ready);
+    ready
+        .filter_map(|location| Some((location.node.address, location.agent?).into()))
+        .take(DATA_PLANE_PEERS_MAX)
+        .collect()
 }
 
 fn name(event: &Event<Node>) -> Option<String> {

@@ -40,6 +40,16 @@ struct Status {
     daemon_endpoints: Endpoints,
     #[serde(default)]
     node_info: NodeInfo,
+    #[serde(default)]
+    conditions: Vec<Condition>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+struct Condition {
+    #[serde(rename = "type", default)]
+    kind: String,
+    #[serde(default)]
+    status: String,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -76,6 +86,7 @@ pub(crate) struct Location {
     pub node: table::Node,
     /// Port of the agent's server. `None` for a kubelet, or if it is out of range.
     pub agent: Option<u16>,
+    pub is_ready: bool,
 }
 
 impl Node {
@@ -112,9 +123,11 @@ impl Node {
             link: link.and_then(Network::parse),
         };
         let port = u16::try_from(self.status.daemon_endpoints.kubelet_endpoint.port).ok();
+        let mut conditions = self.status.conditions.iter();
         Some(Location {
             node,
             agent: if is_kubelet { None } else { port },
+            is_ready: conditions.any(|it| it.kind == "Ready" && it.status == "True"),
         })
     }
 }
@@ -184,13 +197,14 @@ mod tests {
             location(&whole),
             Some(Location {
                 node,
-                agent: Some(10250)
+                agent: Some(10250),
+                is_ready: false,
             })
         );
 
         let mut kubelet = whole.clone();
         kubelet["status"]["nodeInfo"] = json!({"containerRuntimeVersion": "containerd://2.1.0"});
-        let Location { node, agent } = location(&kubelet).unwrap();
+        let Location { node, agent, .. } = location(&kubelet).unwrap();
         assert_eq!((node.link, agent), (Some(network("0.0.0.0/0")), None));
 
         for part in ["spec", "status"] {

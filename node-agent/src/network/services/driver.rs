@@ -18,6 +18,7 @@ use super::objects::{Entry, Objects};
 use super::router::Router;
 use super::routes::GatewayPorts;
 use crate::client::watch::{watch_all, watch_node};
+use crate::health::Health;
 use crate::limits::{SERVICE_EVENTS_AT_ONCE, SERVICE_RULES_RETRY};
 use crate::network::desired::{Desired, Group};
 use crate::network::host::Damage;
@@ -119,6 +120,7 @@ impl Services {
         mut router: Router,
         mut host_ports: mpsc::Receiver<PodPorts>,
         mut damage: Damage,
+        health: &Health,
     ) {
         let mut node = watch_node(&client, router.node_name());
         let services = watch_all::<Service>(&client, watcher::Config::default());
@@ -169,7 +171,7 @@ impl Services {
             });
             self.listed
                 .send_if_modified(|listed| !std::mem::replace(&mut listed.has_ports, true));
-            router.write(changes).await;
+            router.write(changes, health).await;
         }
     }
 }

@@ -83,7 +83,7 @@ impl Nodes {
 }
 
 /// Where the API servers listen.
-pub(super) fn servers(objects: &Objects) -> BTreeSet<SocketAddr> {
+pub(crate) fn servers(objects: &Objects) -> BTreeSet<SocketAddr> {
     let entry = objects.get(&ServiceName {
         namespace: "default".to_owned(),
         name: "kubernetes".to_owned(),

@@ -25,6 +25,7 @@ use super::routes::{GatewayPorts, NodeView, Route, plan};
 use super::table::{Changes, Table};
 use super::{Frontend, ServiceName, load_balancer};
 use crate::client::recorder::Recorder;
+use crate::health::{self, Health};
 use crate::network::desired::{Desired, Job, Port};
 use crate::network::problems::{Problem, Problems};
 use crate::network::siblings::Siblings;
@@ -326,7 +327,7 @@ impl Router {
         }
     }
 
-    pub(super) async fn write(&mut self, changes: Changes) {
+    pub(super) async fn write(&mut self, changes: Changes, health: &Health) {
         if self.is_current && changes.is_empty() {
             return;
         }
@@ -341,9 +342,11 @@ impl Router {
 
         #[allow(clippy::disallowed_methods, reason = "reads the clock")]
         let started = std::time::Instant::now();
-        let written = crate::io::spawn_blocking(write)
-            .await
-            .unwrap_or_else(|error| Err(io::Error::other(error)));
+        let writing = async {
+            let written = crate::io::spawn_blocking(write).await;
+            written.unwrap_or_else(|error| Err(io::Error::other(error)))
+        };
+        let written = health.track(health::Part::ServiceRules, writing).await;
         crate::metrics::SERVICE_RULES.observe([], started.elapsed().as_secs_f64());
 
         if let Err(error) = &written {

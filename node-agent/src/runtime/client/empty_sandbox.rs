@@ -20,6 +20,8 @@ use super::connection::{Connection, socket_path};
 use super::sandbox::blocking;
 use super::spawn::ShimProcess;
 use super::{Inner, Runtime, remove_directory};
+use crate::health::{Part, unless_hung};
+use crate::limits::PART_HANG_TIMEOUT;
 use crate::runtime::error::RuntimeError;
 use crate::runtime::journal::state_dir;
 use crate::runtime::lease;
@@ -93,8 +95,12 @@ impl Inner {
         plan: &SandboxPlan,
     ) -> Result<EmptySandbox, RuntimeError> {
         let started = self.start_shim(&plan.pod_uid).await;
-        if started.is_err() {
-            remove_directory(state_dir(&self.config.run_dir, &plan.pod_uid)).await;
+        match &started {
+            Ok(_) => self.health.works(Part::Runtime),
+            Err(error) => {
+                self.health.fails(Part::Runtime, error);
+                remove_directory(state_dir(&self.config.run_dir, &plan.pod_uid)).await;
+            }
         }
 
         let mut empty = started?;
@@ -156,11 +162,21 @@ impl Inner {
 
         let inner = Arc::clone(self);
         let log = directory.join("shim.log");
-        blocking(move || inner.program.spawn(&listener, &log))
+        let zygote = blocking(move || inner.program.spawn(&listener, &log))
             .await
             .map_err(RuntimeError::io("cannot start a shim"))?;
 
-        match connection.call(Call::Hello { version: VERSION }).await {
+        let greeting = connection.call(Call::Hello { version: VERSION });
+        let Some(answer) = unless_hung(PART_HANG_TIMEOUT, greeting).await else {
+            tracing::error!("a new shim does not answer: replacing the zygote");
+            let inner = Arc::clone(self);
+            blocking(move || inner.program.kill_zygote(zygote)).await;
+            return Err(RuntimeError::Refused(format!(
+                "a new shim has not answered within {PART_HANG_TIMEOUT:?}"
+            )));
+        };
+
+        match answer {
             Ok(Answer::Hello { pid, version, .. }) => Ok(EmptySandbox {
                 connection,
                 shim_version: version,

@@ -38,7 +38,7 @@ pub(super) struct ShimProgram {
     arguments: Vec<String>,
     /// Made when it is first needed.
     copy: Mutex<Option<OwnedFd>>,
-    /// Started with the first sandbox, and again if it has died.
+    /// Started with the first sandbox, and again if it has died or hung.
     zygote: Mutex<Option<Zygote>>,
 }
 
@@ -69,19 +69,28 @@ impl ShimProgram {
         })
     }
 
-    /// Starts a shim that accepts agents on `listener`. Blocking.
-    pub(super) fn spawn(&self, listener: &OwnedFd, log: &Path) -> io::Result<()> {
+    /// Starts a shim that accepts agents on `listener`, and returns the pid of its zygote.
+    /// Blocking.
+    pub(super) fn spawn(&self, listener: &OwnedFd, log: &Path) -> io::Result<u32> {
         let log = File::options().create(true).append(true).open(log)?;
         let descriptors = [listener.as_fd(), log.as_fd()];
 
         let mut zygote = self.zygote.lock();
-        if zygote
-            .as_ref()
-            .is_some_and(|zygote| zygote.send(descriptors).is_ok())
+        if let Some(zygote) = &*zygote
+            && zygote.send(descriptors).is_ok()
         {
-            return Ok(());
+            return Ok(zygote.process.id());
         }
-        zygote.insert(self.start_zygote()?).send(descriptors)
+
+        let zygote = zygote.insert(self.start_zygote()?);
+        zygote.send(descriptors)?;
+        Ok(zygote.process.id())
+    }
+
+    /// Kills the zygote with this pid, unless it has been replaced already. Blocking.
+    pub(super) fn kill_zygote(&self, pid: u32) {
+        let mut zygote = self.zygote.lock();
+        drop(zygote.take_if(|zygote| zygote.process.id() == pid));
     }
 
     /// The path by which this process can execute the sealed copy. Blocking.
