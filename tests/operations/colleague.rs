@@ -5,7 +5,7 @@ use std::process::Output;
 use crate::support::dev::TIMEOUT;
 use crate::support::images::busybox_image;
 use crate::support::machines::{Machine, Network};
-use crate::support::{text, wait_for};
+use crate::support::{await_eq, text, wait_for};
 
 const DEPLOYMENT: &str = r#"
 apiVersion: apps/v1
@@ -53,6 +53,66 @@ fn one_command_opens_one_namespace_to_top_why_trace_and_plan() {
 
     the_own_namespace_is_open(&laptop, &own);
     the_rest_of_the_cluster_is_closed(&laptop, &foreign);
+}
+
+#[test]
+fn the_command_says_who_can_become_root_and_a_new_role_replaces_the_earlier_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let server = Machine::boot(&mut network, dir.path(), "server");
+    server.create_cluster("");
+    server.kubectl("create namespace shop");
+    let issue = |flags: &str| {
+        server.succeed(&format!(
+            "kontiki kubeconfig --user ann -n shop --out config {flags} 2>&1"
+        ))
+    };
+    let may = |action: &str| {
+        let asked = as_ann(&server, &format!("kubectl auth can-i {action}"));
+        asked.status.success().to_string()
+    };
+    wait_for("the aggregated role", TIMEOUT, || {
+        server
+            .kubectl("get clusterrole edit -o yaml")
+            .contains("pods")
+            .then_some(())
+    });
+
+    let told = issue("");
+    assert!(told.contains("ann can become root"), "{told}");
+
+    let told = issue("--pod-security baseline");
+    assert!(!told.contains("warning"), "{told}");
+    wait_for("a privileged pod to be refused", TIMEOUT, || {
+        let refused = as_ann(
+            &server,
+            "kubectl run x --image x --privileged --dry-run=server",
+        );
+        text(&refused.stderr)
+            .contains("violates PodSecurity")
+            .then_some(())
+    });
+
+    let told = issue("--role cluster-admin");
+    assert!(
+        told.contains("may change the namespace's Pod Security level"),
+        "{told}"
+    );
+
+    // This binding is not the command's to delete.
+    server.kubectl("-n shop create role logs --verb get --resource pods/log");
+    server.kubectl("-n shop create rolebinding by-hand --role logs --user ann");
+    let told = issue("--role view");
+    assert!(
+        told.contains("replaces the earlier role cluster-admin"),
+        "{told}"
+    );
+    assert!(
+        told.contains("also has the role logs, through the RoleBinding by-hand"),
+        "{told}"
+    );
+    await_eq(|| may("get secrets"), "false");
+    await_eq(|| may("get pods"), "true");
 }
 
 /// Runs a Deployment in a new namespace, and returns the name of its pod.

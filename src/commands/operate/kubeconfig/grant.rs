@@ -1,49 +1,178 @@
-//! `--namespace`: gives the kubeconfig's user a role in one namespace.
+//! `--namespace`: gives the kubeconfig's user a role in one namespace, and says how far it reaches.
 
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, bail, ensure};
-use k8s_openapi::api::rbac::v1::{RoleBinding, RoleRef, Subject};
+use clap::ValueEnum as _;
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule, RoleBinding, RoleRef, Subject};
 use kontiki_admin::api;
+use kontiki_rules::text::escaped;
 use kontiki_schema::typed::core_v1;
 use kube::api::ObjectMeta;
 use kube::{Client, ResourceExt as _};
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
+const BINDINGS: &str = "rbac.authorization.k8s.io/v1/rolebindings";
+const NAMESPACES: &str = "v1/namespaces";
+const ENFORCE_LABEL: &str = "pod-security.kubernetes.io/enforce";
+/// Whoever may write one of these resources chooses what a pod mounts.
+const WORKLOADS: [&str; 8] = [
+    "pods",
+    "replicationcontrollers",
+    "replicasets",
+    "deployments",
+    "statefulsets",
+    "daemonsets",
+    "jobs",
+    "cronjobs",
+];
+
+/// A level of the Pod Security Standards.
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Level {
+    Privileged,
+    Baseline,
+    Restricted,
+}
 
 pub struct Grant<'a> {
     pub user: &'a str,
     pub namespace: &'a str,
     /// The name of a ClusterRole.
     pub role: &'a str,
+    /// The level to set for the namespace.
+    pub level: Option<Level>,
 }
 
 impl Grant<'_> {
-    /// Creates the RoleBinding unless an equal binding exists, and returns its name.
-    pub async fn bind(&self, client: &Client) -> Result<String> {
-        require(client, "v1/namespaces", "namespace", self.namespace).await?;
+    /// Sets the level, binds the role in place of an earlier one, and prints what the user has now.
+    pub async fn carry_out(&self, client: &Client) -> Result<()> {
+        let namespace: Namespace = require(client, NAMESPACES, "namespace", self.namespace).await?;
         // The API would accept a binding to a role that does not exist.
         let roles = format!("{RBAC}/v1/clusterroles");
-        require(client, &roles, "ClusterRole", self.role).await?;
+        let role: ClusterRole = require(client, &roles, "ClusterRole", self.role).await?;
 
-        let wanted = self.binding();
-        let collection = format!("{RBAC}/v1/rolebindings");
-        let bindings: Vec<RoleBinding> = api::list(client, &collection, self.namespace).await?;
-        let existing = bindings
-            .iter()
-            .find(|it| it.role_ref == wanted.role_ref && it.subjects == wanted.subjects);
-        if let Some(existing) = existing {
-            return Ok(existing.name_any());
+        // The level comes first, so that the user never has the role without it.
+        let label = namespace.labels().get(ENFORCE_LABEL);
+        let earlier = label.and_then(|label| Level::from_str(label, false).ok());
+        if let Some(level) = self.level {
+            self.set_level(client, level, earlier).await?;
         }
 
-        let path = api::collection_path(&collection, self.namespace);
-        let created: RoleBinding = api::post(client, &path, &wanted).await?;
-        Ok(created.name_any())
+        self.bind(client).await?;
+        if let Some(warning) = self.way_to_root(&role, self.level.or(earlier)) {
+            eprintln!("kontiki: warning: {warning}");
+        }
+        Ok(())
     }
 
-    fn binding(&self) -> RoleBinding {
-        let prefix = format!("{}-{}-", self.user, self.role).replace(['/', '%'], "-");
+    async fn set_level(&self, client: &Client, level: Level, earlier: Option<Level>) -> Result<()> {
+        let request = http::Request::patch(api::object_path(NAMESPACES, "", self.namespace))
+            .header(http::header::CONTENT_TYPE, "application/merge-patch+json");
+        let patch = json!({"metadata": {"labels": {ENFORCE_LABEL: level.to_string()}}});
+        api::send::<Value>(client, request, patch.to_string().into_bytes())
+            .await
+            .context("cannot set the Pod Security level")?;
+
+        let change = match earlier {
+            Some(earlier) if earlier != level => format!(" instead of {earlier}"),
+            Some(_) | None => String::new(),
+        };
+        let namespace = self.namespace;
+        eprintln!("The namespace {namespace} has the Pod Security level {level}{change}.");
+        Ok(())
+    }
+
+    /// Creates the RoleBinding unless an equal one exists. It deletes the bindings of this command's
+    /// earlier runs for the user, and only names those that somebody else has made.
+    async fn bind(&self, client: &Client) -> Result<()> {
+        let Self {
+            user,
+            namespace,
+            role,
+            ..
+        } = self;
+        let wanted = self.binding(role);
+        let mut bindings: Vec<RoleBinding> = api::list(client, BINDINGS, namespace).await?;
+        bindings.retain(|it| it.subjects.iter().flatten().any(|it| self.is_user(it)));
+
+        let is_equal =
+            |it: &&RoleBinding| it.role_ref == wanted.role_ref && it.subjects == wanted.subjects;
+        let name = match bindings.iter().find(is_equal) {
+            Some(existing) => existing.name_any(),
+            None => {
+                let path = api::collection_path(BINDINGS, namespace);
+                let created: RoleBinding = api::post(client, &path, &wanted).await?;
+                created.name_any()
+            }
+        };
+        eprintln!(
+            "{user} has the role {role} in the namespace {namespace}, through the RoleBinding {name}."
+        );
+
+        for other in bindings.iter().filter(|it| it.role_ref != wanted.role_ref) {
+            let name = other.name_any();
+            let role = escaped(&other.role_ref.name);
+            if self.has_made(other) {
+                let request = http::Request::delete(api::object_path(BINDINGS, namespace, &name));
+                api::send::<Value>(client, request, Vec::new())
+                    .await
+                    .with_context(|| format!("{user} still has the earlier role {role}"))?;
+                eprintln!("It replaces the earlier role {role}.");
+            } else {
+                let name = escaped(&name);
+                eprintln!(
+                    "kontiki: warning: {user} also has the role {role}, through the RoleBinding {name}"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn is_user(&self, subject: &Subject) -> bool {
+        subject.kind == "User" && subject.name == self.user
+    }
+
+    /// Whether a binding is what this command makes for the user, with any role.
+    fn has_made(&self, binding: &RoleBinding) -> bool {
+        let own = self.binding(&binding.role_ref.name);
+        binding.metadata.generate_name == own.metadata.generate_name
+            && binding.role_ref == own.role_ref
+            && binding.subjects == own.subjects
+    }
+
+    /// Returns a warning if the role lets the user run a pod with the rights of a machine's root.
+    fn way_to_root(&self, role: &ClusterRole, level: Option<Level>) -> Option<String> {
+        let Self {
+            user, namespace, ..
+        } = self;
+        let rules = role.rules.as_deref().unwrap_or_default();
+        if !may_write(rules, &WORKLOADS) {
+            return None;
+        }
+
+        let cause = match level {
+            _ if may_write(rules, &["namespaces"]) => {
+                "this role may change the namespace's Pod Security level".to_owned()
+            }
+            Some(Level::Baseline | Level::Restricted) => return None,
+            Some(Level::Privileged) => {
+                format!("the namespace {namespace} has the Pod Security level privileged")
+            }
+            None => format!(
+                "the namespace {namespace} has no Pod Security level: pass --pod-security baseline"
+            ),
+        };
+        Some(format!(
+            "{user} can become root on the cluster's machines, as through a hostPath volume, because {cause}"
+        ))
+    }
+
+    fn binding(&self, role: &str) -> RoleBinding {
+        let prefix = format!("{}-{role}-", self.user).replace(['/', '%'], "-");
         RoleBinding {
             metadata: ObjectMeta {
                 generate_name: Some(prefix),
@@ -52,7 +181,7 @@ impl Grant<'_> {
             role_ref: RoleRef {
                 api_group: Some(RBAC.to_owned()),
                 kind: "ClusterRole".to_owned(),
-                name: self.role.to_owned(),
+                name: role.to_owned(),
             },
             subjects: Some(vec![Subject {
                 api_group: Some(RBAC.to_owned()),
@@ -64,10 +193,33 @@ impl Grant<'_> {
     }
 }
 
-/// Fails unless a cluster-wide object exists.
-async fn require(client: &Client, collection: &str, kind: &str, name: &str) -> Result<()> {
-    match api::get::<Value>(client, &api::object_path(collection, "", name)).await {
-        Ok(_) => Ok(()),
+impl std::fmt::Display for Level {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let value = self.to_possible_value().expect("no level is skipped");
+        formatter.write_str(value.get_name())
+    }
+}
+
+fn may_write(rules: &[PolicyRule], resources: &[&str]) -> bool {
+    let has = |words: &[String], wanted: &[&str]| {
+        let mut words = words.iter().map(String::as_str);
+        words.any(|word| word == "*" || wanted.contains(&word))
+    };
+    rules.iter().any(|rule| {
+        has(&rule.verbs, &["create", "update", "patch"])
+            && has(rule.resources.as_deref().unwrap_or_default(), resources)
+    })
+}
+
+/// Returns a cluster-wide object, which must exist.
+async fn require<T: DeserializeOwned>(
+    client: &Client,
+    collection: &str,
+    kind: &str,
+    name: &str,
+) -> Result<T> {
+    match api::get(client, &api::object_path(collection, "", name)).await {
+        Ok(object) => Ok(object),
         Err(failure) if failure.code == Some(404) => bail!("the {kind} {name} does not exist"),
         Err(failure) => Err(failure.into()),
     }

@@ -14,7 +14,7 @@ use kontiki_control::storage::Storage;
 use kontiki_encodings::duration;
 use kontiki_rules::text::is_plain;
 
-use super::grant::{Grant, advertised_servers};
+use super::grant::{Grant, Level, advertised_servers};
 use super::store::{Cluster, in_time};
 
 pub const ADMINISTRATOR: &str = "kubernetes-admin";
@@ -34,9 +34,14 @@ pub struct Arguments {
     /// Give --user a role in this namespace, and make it the kubeconfig's default.
     #[arg(short, long, value_name = "NAME", value_parser = name, requires = "holder")]
     namespace: Option<String>,
-    /// The ClusterRole for --namespace, such as view, edit or admin.
+    /// The ClusterRole for --namespace, such as view, edit or admin. It replaces the role of an
+    /// earlier run.
     #[arg(long, value_name = "NAME", default_value = "edit", value_parser = name, requires = "namespace")]
     role: String,
+    /// Set the Pod Security level of --namespace. Without a level, a user who may create pods can
+    /// become root on the machines.
+    #[arg(long, value_name = "LEVEL", requires = "namespace")]
+    pod_security: Option<Level>,
     /// Lifetime of the credentials, such as 90m or 720h.
     #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = lifetime)]
     ttl: Duration,
@@ -122,16 +127,13 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     let authority = keys.ca_pem();
     let servers = servers(arguments, cluster).await?;
     if let Some((user, namespace)) = arguments.user.as_ref().zip(arguments.namespace.as_ref()) {
-        let role = &arguments.role;
         let grant = Grant {
             user,
             namespace,
-            role,
+            role: &arguments.role,
+            level: arguments.pod_security,
         };
-        let binding = grant.bind(&cluster.api().await?).await?;
-        eprintln!(
-            "{user} has the role {role} in the namespace {namespace}, through the RoleBinding {binding}."
-        );
+        grant.carry_out(&cluster.api().await?).await?;
     }
 
     // A failure is only a warning below: kubeconfigs are needed while the store is down too.
