@@ -74,6 +74,8 @@ if [ -n "$uninstall" ]; then
         rm -f "$prefix/$file"
     done <"$manifest"
     rm -f "$manifest"
+    # `kontiki upgrade` keeps these beside the program.
+    rm -rf "$prefix/bin/.kontiki-previous" "$prefix/bin/.kontiki-upgrade"
     rmdir "$prefix/share/kontiki" 2>/dev/null || true
     if has_systemd; then systemctl daemon-reload; fi
     echo "Removed Kontiki from $prefix. Data in /var/lib/kontiki was kept."

@@ -245,7 +245,9 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Rotate(arguments) => rotate::run(&arguments),
         Command::Upgrade(arguments) => commands::operate::upgrade::run(&arguments),
-        Command::UpgradeHelper(arguments) => upgrade::helper::run(&arguments),
+        Command::UpgradeHelper(arguments) => {
+            upgrade::helper::run(&arguments, commands::operate::upgrade::is_needed_for_quorum)
+        }
         Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Completion(arguments) => {
             completion::run(&arguments);

@@ -5,8 +5,10 @@
 //! to a [`helper`] process of the installed program, which outlives the [`service`] and is outside
 //! its sandbox. The helper [`stage`]s the program of a [`package`] beside the installed one, and
 //! then [`guard`]s its trial. The installed file is untouched until the trial has passed, so a
-//! crash or a power loss during it leads back to the old program without any code running.
+//! crash or a power loss during it leads back to the old program without any code running. The
+//! [`previous`] program stays for a rollback.
 
+mod dpkg;
 pub mod endpoint;
 mod files;
 mod guard;
@@ -15,6 +17,7 @@ pub mod limits;
 pub mod message;
 pub mod owner;
 pub mod package;
+pub mod previous;
 pub mod program;
 pub mod service;
 mod stage;

@@ -19,15 +19,17 @@ use kontiki_data_dir::durable;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::files::{Entry, Files, Order};
+use super::files::{Entry, Files, Order, link_or_copy};
 use super::guard::holds_within;
 use super::helper::{self, Task};
-use super::limits::{GUARD_START_TIMEOUT, PACKAGE_BYTES_MAX};
+use super::limits::{GUARD_START_TIMEOUT, PACKAGE_BYTES_MAX, STAGED_AGE_MAX, SWEEP_INTERVAL};
 use super::message::{
-    Answer, Description, Installation, Progress, Release, Request, ServiceId, Verdict,
+    Answer, CANNOT_KEEP, Description, Direction, Installation, Progress, Release, Request, Runs,
+    ServiceId, Verdict,
 };
 use super::owner::Owner;
 use super::package::Digest;
+use super::previous;
 use super::service::{self, Service};
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -92,12 +94,17 @@ impl Flags {
             Some(service) => service,
             None => Service::of_process(std::process::id(), &data_dir)?,
         };
-        Ok(Arc::new(Endpoint {
+        let endpoint = Arc::new(Endpoint {
             files: Files { data_dir },
             service,
             exemption,
             turn: Mutex::default(),
-        }))
+        });
+
+        if exemption.is_none() {
+            tokio::spawn(endpoint.clone().keep_sweeping());
+        }
+        Ok(endpoint)
     }
 }
 
@@ -126,7 +133,16 @@ impl Endpoint {
             Request::Judge(verdict) => json!(self.judge(verdict)?),
             Request::Upload { offset } => json!(self.receive(offset, payload)?),
             Request::Stage { package, program } => json!(self.stage(&package, program)?),
-            Request::Try { program, timeout } => json!(self.start_trial(program, timeout)?),
+            Request::StagePrevious { program } => json!(self.stage_previous(program)?),
+            Request::Try {
+                program,
+                timeout,
+                direction,
+            } => json!(self.start_trial(&Order {
+                timeout,
+                direction,
+                ..self.order(program)
+            })?),
             Request::Discard => json!(self.discard()?),
         })
     }
@@ -159,6 +175,14 @@ impl Endpoint {
             None
         };
 
+        let installed = Digest::of_file(program)?;
+        let owner = Owner::of(program)?;
+        let exemption = match (self.exemption, &owner) {
+            (Some(exemption), _) => Some(exemption.to_string()),
+            (None, Some(owner)) => owner.hold()?,
+            (None, None) => None,
+        };
+
         Ok(Description {
             installation: Installation {
                 host_name: net::host_name()?,
@@ -167,9 +191,11 @@ impl Endpoint {
             },
             service: ServiceId(self.service.dir.clone()),
             version: crate::version::VERSION.to_owned(),
-            installed: Digest::of_file(program)?,
-            owner: Owner::of(program)?,
-            exemption: self.exemption.map(|exemption| exemption.to_string()),
+            previous: previous::find(&self.service.program, &installed),
+            has_both_parts: self.service.pid != std::process::id(),
+            installed,
+            owner,
+            exemption,
             on_trial: trial.map(|order| order.program),
             progress,
         })
@@ -184,6 +210,8 @@ impl Endpoint {
             runs: self.service.runs().context("it is shutting down")?,
             is_installing: self.files.path(Entry::Installing).exists(),
             failure: self.files.read(Entry::Failure)?,
+            waits_for: self.files.read(Entry::Waiting)?.filter(|_| is_guarded),
+            pid: Some(std::process::id()),
         })
     }
 
@@ -191,10 +219,19 @@ impl Endpoint {
         let _turn = self.take_turn()?;
 
         // Without a guard the trial is over, and the command learns its outcome from the progress.
-        if self.files.is_guarded() {
-            self.files.write(Entry::Verdict, &verdict)?;
+        if !self.files.is_guarded() {
+            return Ok(());
         }
-        Ok(())
+
+        let is_first = !self.files.path(Entry::Verdict).exists();
+        if verdict == Verdict::Keep && is_first && self.service.runs() == Some(Runs::Staged) {
+            let order = self
+                .files
+                .read(Entry::Order)?
+                .context("there is no order")?;
+            helper::call(Task::KeepPrevious, &self.files, &order).context(CANNOT_KEEP)?;
+        }
+        self.files.write(Entry::Verdict, &verdict)
     }
 
     fn receive(&self, offset: u64, chunk: &[u8]) -> Result<()> {
@@ -226,18 +263,38 @@ impl Endpoint {
         let received = Digest::of_file(&self.files.path(Entry::Package))?;
         ensure!(received == *package, "the package has arrived damaged");
 
-        let order = self.order(program, Duration::ZERO);
-        let release = helper::call(Task::Stage, &self.files, &order)?;
+        self.stage_package(program)
+    }
+
+    fn stage_previous(&self, wanted: Digest) -> Result<Release> {
+        let _turn = self.take_turn_between_trials()?;
+
+        let program = &self.service.program;
+        let kept = previous::package(program, &Digest::of_file(&program.installed)?);
+        // An interrupted rollback may have installed the program, and not restarted this service.
+        let kept = kept.unwrap_or_else(|| program.installed.clone());
+
+        self.files.remove(Entry::Package)?;
+        self.files.remove(Entry::Failure)?;
+        durable::create_dir(&self.files.folder()).context("cannot create the upgrade's folder")?;
+        link_or_copy(&kept, &self.files.path(Entry::Package))?;
+        self.stage_package(wanted)
+    }
+
+    fn stage_package(&self, program: Digest) -> Result<Release> {
+        let release = helper::call(Task::Stage, &self.files, &self.order(program))?;
         serde_json::from_str(&release).context("cannot read the helper's answer")
     }
 
-    fn start_trial(&self, program: Digest, timeout: Duration) -> Result<()> {
+    fn start_trial(&self, order: &Order) -> Result<()> {
         let _turn = self.take_turn_between_trials()?;
 
+        let program = &order.program;
         tracing::info!(%program, "upgrade: an administrator has started the trial of a new program");
-        self.files.remove(Entry::Verdict)?;
-        self.files.remove(Entry::Failure)?;
-        helper::start_guard(&self.files, &self.order(program, timeout))?;
+        for entry in [Entry::Verdict, Entry::Failure, Entry::Waiting] {
+            self.files.remove(entry)?;
+        }
+        helper::start_guard(&self.files, order)?;
 
         let has_started = || self.files.is_guarded() || self.files.path(Entry::Failure).exists();
         ensure!(
@@ -249,22 +306,57 @@ impl Endpoint {
 
     fn discard(&self) -> Result<()> {
         let _turn = self.take_turn_between_trials()?;
+        self.remove_staged()
+    }
 
+    fn remove_staged(&self) -> Result<()> {
         // The package goes first, which on a full disk makes room for the order.
         self.files.remove(Entry::Package)?;
 
         let Some(last) = self.files.read::<Order>(Entry::Order)? else {
             return Ok(());
         };
-        let order = self.order(last.program, last.timeout);
-        helper::call(Task::Discard, &self.files, &order).map(drop)
+        helper::call(Task::Discard, &self.files, &self.order(last.program)).map(drop)
     }
 
-    fn order(&self, program: Digest, timeout: Duration) -> Order {
+    /// Removes what a command that was killed, or a reboot, has left. Never returns.
+    async fn keep_sweeping(self: Arc<Self>) {
+        loop {
+            let endpoint = self.clone();
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || endpoint.sweep()).await {
+                tracing::warn!("upgrade: cannot remove an abandoned program: {error:#}");
+            }
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+        }
+    }
+
+    fn sweep(&self) -> Result<()> {
+        let _turn = self.take_turn()?;
+        let program = &self.service.program;
+        let has_leftovers = self.files.path(Entry::Package).exists() || program.owns_staging_dir();
+        let ages = [Entry::Package, Entry::Order].map(|entry| self.files.age(entry));
+        let is_old = ages.into_iter().flatten().min() > Some(STAGED_AGE_MAX);
+
+        // A service whose guard was killed still starts its parts from the staged file.
+        let is_used = || {
+            self.files.is_guarded()
+                || program.is_staged_held()
+                || self.service.runs() == Some(Runs::Staged)
+        };
+        if has_leftovers && is_old && !is_used() {
+            tracing::info!("upgrade: removing the program of an abandoned upgrade");
+            self.remove_staged()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the order for a task that needs only the program.
+    fn order(&self, program: Digest) -> Order {
         Order {
             service: self.service.clone(),
             program,
-            timeout,
+            timeout: Duration::ZERO,
+            direction: Direction::Forward,
         }
     }
 }

@@ -14,6 +14,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::message::Direction;
 use super::package::Digest;
 use super::service::Service;
 
@@ -35,6 +36,12 @@ pub enum Entry {
     Failure,
     /// This entry exists from the start of an installation until its success.
     Installing,
+    /// What the guard is waiting for.
+    Waiting,
+    /// The standard output of a helper that systemd runs.
+    Output,
+    /// The standard error of that helper.
+    Complaint,
 }
 
 /// The endpoint's instructions for the helper.
@@ -46,6 +53,8 @@ pub struct Order {
     pub program: Digest,
     /// How long a trial waits for its verdict.
     pub timeout: Duration,
+    #[serde(default)]
+    pub direction: Direction,
 }
 
 impl Files {
@@ -60,6 +69,9 @@ impl Files {
             Entry::Verdict => "verdict",
             Entry::Failure => "failure",
             Entry::Installing => "installing",
+            Entry::Waiting => "waiting",
+            Entry::Output => "output",
+            Entry::Complaint => "complaint",
         })
     }
 
@@ -87,6 +99,12 @@ impl Files {
         unless_missing(fs::remove_file(&path), &path)
     }
 
+    /// Returns the time since the entry was written, or `None` if it does not exist.
+    pub fn age(&self, entry: Entry) -> Option<Duration> {
+        let written = self.path(entry).metadata().ok()?.modified().ok()?;
+        Some(written.elapsed().unwrap_or_default())
+    }
+
     /// Locks the folder until the returned file is dropped. A guard holds the lock for as long as
     /// it lives.
     pub fn lock(&self) -> io::Result<File> {
@@ -100,6 +118,14 @@ impl Files {
         File::open(self.folder())
             .is_ok_and(|folder| flock(folder, FlockOperation::NonBlockingLockShared).is_err())
     }
+}
+
+/// Gives a file a second name, or on another file system a copy.
+pub fn link_or_copy(from: &Path, to: &Path) -> Result<()> {
+    let copy = |_| fs::copy(from, to).and_then(|_| File::open(to)?.sync_all());
+    fs::hard_link(from, to)
+        .or_else(copy)
+        .with_context(|| format!("cannot copy {} to {}", from.display(), to.display()))
 }
 
 /// Accepts the removal of something that was gone already.

@@ -3,12 +3,14 @@
 //!
 //! The guard is a process of the old program, and needs neither the new program nor the command.
 //! Only the guard changes the installed file, so a late verdict cannot race with the deadline.
+//! It never restarts a server on which the quorum depends, and waits for the other servers instead.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -18,21 +20,26 @@ use kontiki_data_dir::format;
 use rustix::process::Signal;
 
 use super::files::{Entry, Files, Order};
-use super::limits::{HAND_BACK_TIMEOUT, SUPERVISOR_TIMEOUT};
-use super::message::{Runs, Verdict};
+use super::limits::{HAND_BACK_TIMEOUT, PACKAGE_LOCK_TIMEOUT, SUPERVISOR_TIMEOUT};
+use super::message::{Runs, Verdict, Wait};
 use super::owner::Owner;
 use super::package::Digest;
 use super::service::{START_INSTALLED, START_STAGED, Service};
-use super::stage;
 use super::subprocess::output_of;
+use super::{dpkg, previous, stage};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Tells whether the restart of the server in a data directory would cost its cluster the quorum.
+pub type QuorumCheck = fn(&Path) -> bool;
 
 struct Guard<'a> {
     files: &'a Files,
     order: &'a Order,
     service: &'a Service,
     starter: Starter,
+    is_needed_for_quorum: QuorumCheck,
 }
 
 /// How the service is started again after it has died.
@@ -41,24 +48,29 @@ enum Starter {
     Guard(Box<Command>),
 }
 
-pub fn run(files: &Files, order: &Order) -> Result<()> {
+pub fn run(files: &Files, order: &Order, is_needed_for_quorum: QuorumCheck) -> Result<()> {
     // The guard outlives the service's terminal. Under systemd it has a session already.
     let _ = rustix::process::setsid();
     let _lock = files.lock().context("cannot lock the upgrade's folder")?;
     let service = &order.service;
+    // If the staged program is missing, the trial fails and says so.
+    let _staged = service.program.hold_staged();
     let starter = Starter::of(service).context("cannot find out how the service was started")?;
     let mut guard = Guard {
         files,
         order,
         service,
         starter,
+        is_needed_for_quorum,
     };
 
     let outcome = guard
         .try_staged()
+        .inspect_err(|_| guard.await_other_servers())
         .or_else(|why| guard.unless_irreversible(why))
         .and_then(|()| guard.install());
     let recorded = record(outcome, files);
+    guard.await_other_servers();
 
     // No failure may keep the service from running. The staged file goes first, so that a service
     // that is still shutting down cannot start it afterwards.
@@ -109,6 +121,50 @@ impl Guard<'_> {
         }
     }
 
+    /// Waits while the service has to restart, and the cluster cannot spare it.
+    fn await_other_servers(&self) {
+        let must_restart = || matches!(self.service.runs(), Some(Runs::Staged | Runs::Other));
+        while must_restart() && (self.is_needed_for_quorum)(&self.files.data_dir) {
+            self.pause_for(Wait::Quorum);
+        }
+        let _ = self.files.remove(Entry::Waiting);
+    }
+
+    /// Takes dpkg's lock at a moment when the cluster can spare the service, which the package's
+    /// script restarts.
+    fn await_package_lock(&self) -> Result<File> {
+        let mut waited = Duration::ZERO;
+        loop {
+            let mut lock = dpkg::lock()?;
+            while lock.is_none() && waited < PACKAGE_LOCK_TIMEOUT {
+                self.pause_for(Wait::PackageLock);
+                waited += WAIT_POLL_INTERVAL;
+                lock = dpkg::lock()?;
+            }
+            let _ = self.files.remove(Entry::Waiting);
+            let lock = lock.with_context(|| {
+                format!("another program has held dpkg's lock for {PACKAGE_LOCK_TIMEOUT:?}")
+            })?;
+
+            if !(self.is_needed_for_quorum)(&self.files.data_dir) {
+                return Ok(lock);
+            }
+            // Others may need dpkg meanwhile.
+            drop(lock);
+            self.pause_for(Wait::Quorum);
+            self.await_other_servers();
+        }
+    }
+
+    /// Tells the command why nothing happens. The guard waits even if it cannot write that.
+    fn pause_for(&self, wait: Wait) {
+        if self.files.read(Entry::Waiting).ok().flatten() != Some(wait) {
+            tracing::warn!(?wait, "upgrade: waiting before the restart");
+            let _ = self.files.write(Entry::Waiting, &wait);
+        }
+        std::thread::sleep(WAIT_POLL_INTERVAL);
+    }
+
     /// Lets a failed trial pass if the service cannot return to the old program.
     fn unless_irreversible(&self, why: anyhow::Error) -> Result<()> {
         if let Err(format::FormatError::Newer { found, .. }) = format::check(&self.files.data_dir) {
@@ -133,7 +189,11 @@ impl Guard<'_> {
         }
 
         let package = self.files.path(Entry::Package);
-        let installation = match Owner::of(&program.installed)? {
+        let owner = Owner::of(&program.installed)?;
+        let is_dpkg = matches!(owner, Some(Owner::Dpkg { .. }));
+        let _lock = is_dpkg.then(|| self.await_package_lock()).transpose()?;
+
+        let installation = match owner {
             Some(owner) => owner.installation(&package)?,
             None => None,
         };
@@ -142,6 +202,10 @@ impl Guard<'_> {
             None => self
                 .rename_staged()
                 .with_context(|| format!("cannot replace {}", program.installed.display()))?,
+        }
+
+        if let Err(error) = previous::prune(program, &self.order.program) {
+            tracing::warn!("upgrade: an older program stays: {error:#}");
         }
         self.files.remove(Entry::Installing)
     }

@@ -4,16 +4,18 @@
 //! Under systemd it is a transient unit. The unit of a server may not write to `/usr`, and systemd
 //! would kill the helper together with a server that fails.
 
+use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::ValueEnum as _;
 
 use super::files::{Entry, Files, Order};
+use super::guard::QuorumCheck;
 use super::message::Release;
-use super::subprocess::output_of;
-use super::{guard, stage};
+use super::subprocess::{complaint, output_of};
+use super::{guard, previous, stage};
 use crate::process::logging;
 
 pub(super) const COMMAND: &str = "upgrade-helper";
@@ -32,13 +34,14 @@ pub struct Arguments {
 pub(super) enum Task {
     Stage,
     Discard,
+    KeepPrevious,
     Guard,
     // This task starts a guard and exits, so that init reaps the guard. The service forgets its
     // children when it executes another program.
     Detach,
 }
 
-pub fn run(arguments: &Arguments) -> Result<()> {
+pub fn run(arguments: &Arguments, is_needed_for_quorum: QuorumCheck) -> Result<()> {
     let (Some(task), Some(data_dir)) = (arguments.task, arguments.data_dir.clone()) else {
         println!("{}", serde_json::to_string(&Release::own())?);
         return Ok(());
@@ -53,10 +56,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             println!("{}", serde_json::to_string(&release)?);
         }
         Task::Discard => stage::discard(&files, &order.service.program)?,
+        Task::KeepPrevious => previous::save(&order)?,
         Task::Detach => drop(command(Task::Guard, &files, &order).spawn()?),
         Task::Guard => {
             logging::text("info")?;
-            guard::run(&files, &order)?;
+            guard::run(&files, &order, is_needed_for_quorum)?;
         }
     }
     Ok(())
@@ -68,9 +72,29 @@ pub(super) fn call(task: Task, files: &Files, order: &Order) -> Result<String> {
 
     let mut helper = command(task, files, order);
     if is_systemd_needed(order) {
-        helper = in_unit(&helper, &["--pipe", "--wait"]);
+        return call_in_unit(&helper, files);
     }
     output_of(&mut helper)
+}
+
+/// `systemd-run --pipe --wait` needs D-Bus, which a machine may lack. The start of a oneshot unit
+/// lasts until its end too, and files can carry its output.
+fn call_in_unit(helper: &Command, files: &Files) -> Result<String> {
+    let output = files.path(Entry::Output);
+    let errors = files.path(Entry::Complaint);
+    files.remove(Entry::Output)?;
+    files.remove(Entry::Complaint)?;
+
+    let flags = [
+        "--property=Type=oneshot",
+        &format!("--property=StandardOutput=file:{}", output.display()),
+        &format!("--property=StandardError=file:{}", errors.display()),
+    ];
+    if let Err(error) = output_of(&mut in_unit(helper, &flags)) {
+        let complaint = complaint(&fs::read(errors).unwrap_or_default());
+        return Err(complaint.map_or(error, |complaint| anyhow!(complaint)));
+    }
+    fs::read_to_string(&output).with_context(|| format!("cannot read {}", output.display()))
 }
 
 /// Starts a guard that outlives the service. The guard may not hold its lock yet when this returns.
@@ -95,8 +119,14 @@ fn is_systemd_needed(order: &Order) -> bool {
 }
 
 fn command(task: Task, files: &Files, order: &Order) -> Command {
+    let program = &order.service.program;
+    let mut command = Command::new(match task {
+        // The installed program may be of a release that lacks this task.
+        Task::KeepPrevious => program.staged(),
+        Task::Stage | Task::Discard | Task::Guard | Task::Detach => program.installed.clone(),
+    });
+
     let task = task.to_possible_value().expect("no task is skipped");
-    let mut command = Command::new(&order.service.program.installed);
     command
         .args([COMMAND, task.get_name()])
         .arg(&files.data_dir)

@@ -10,9 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use super::owner::Owner;
 use super::package::Digest;
+use super::previous::Previous;
 
 /// The path is the same on API servers and node agents.
 pub const PATH: &str = "/kontiki/v1/upgrade";
+
+/// The refusal of the verdict `Keep` begins with this text if a repetition will not help.
+pub const CANNOT_KEEP: &str = "cannot keep the previous program";
 
 /// The body of a response. The error is a sentence for the operator.
 pub type Answer<T> = Result<T, String>;
@@ -29,8 +33,15 @@ pub enum Request {
     /// Checks the uploaded package, and puts its program beside the installed program. The answer
     /// is a [`Release`].
     Stage { package: Digest, program: Digest },
+    /// Works like `Stage`, with the machine's [`Previous`] program.
+    StagePrevious { program: Digest },
     /// Restarts with the staged program. Without a verdict in time, the trial fails.
-    Try { program: Digest, timeout: Duration },
+    Try {
+        program: Digest,
+        timeout: Duration,
+        #[serde(default)]
+        direction: Direction,
+    },
     /// Ends the trial. It has no effect if the trial is over.
     Judge(Verdict),
     /// Removes the package and the staged program.
@@ -42,6 +53,16 @@ pub enum Request {
 pub enum Verdict {
     Keep,
     Revert,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Direction {
+    /// To the program of a package, which may be of an older release.
+    #[default]
+    Forward,
+    /// To the previous program.
+    Back,
 }
 
 /// What a server or a node agent says about its service.
@@ -60,6 +81,10 @@ pub struct Description {
     /// The program that a guard is trying right now.
     pub on_trial: Option<Digest>,
     pub progress: Progress,
+    pub previous: Option<Previous>,
+    /// Whether the service is `kontiki up`, whose restart also restarts the other part.
+    #[serde(default)]
+    pub has_both_parts: bool,
 }
 
 /// One program file on one machine. The services that share it are upgraded together.
@@ -86,6 +111,22 @@ pub struct Progress {
     pub is_installing: bool,
     /// Why the last trial has failed.
     pub failure: Option<String>,
+    /// What keeps the guard from finishing.
+    pub waits_for: Option<Wait>,
+    /// The process of the server or the agent that answers. It changes if that part crashes.
+    pub pid: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Wait {
+    /// Another server is down, and this server's restart would cost the quorum.
+    Quorum,
+    /// Another program holds dpkg's lock.
+    PackageLock,
+    /// The reason is of a later release.
+    #[serde(other)]
+    Unknown,
 }
 
 /// Which file a service is running.

@@ -4,11 +4,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
+use super::dpkg;
 use super::package::{Kind, read_installer};
-use super::subprocess::output_of;
 
 /// Each of these commands exits with 0 if a package owns the file.
 const OTHER_MANAGERS: [(&str, &[&str]); 3] = [
@@ -16,6 +16,7 @@ const OTHER_MANAGERS: [(&str, &[&str]); 3] = [
     ("pacman", &["--query", "--owns"]),
     ("apk", &["info", "--who-owns"]),
 ];
+const PACMAN_DATABASE: &str = "/var/lib/pacman/local";
 /// `install.sh` lists its files here, below its prefix.
 const MANIFEST: &str = "share/kontiki/installed-files";
 /// dpkg refuses to run without its tools, which a service's `PATH` may lack.
@@ -61,6 +62,14 @@ impl Owner {
         }))
     }
 
+    /// Returns why the operator has frozen the program with its package manager, if so.
+    pub fn hold(&self) -> Result<Option<String>> {
+        match self {
+            Self::Dpkg { package } if dpkg::is_held(package)? => Ok(Some(dpkg::hold_text(package))),
+            Self::Dpkg { .. } | Self::Installer { .. } | Self::Other { .. } => Ok(None),
+        }
+    }
+
     /// Returns the command that installs the package in `file`, or `None` if the program may be
     /// replaced directly.
     ///
@@ -68,7 +77,7 @@ impl Owner {
     /// If a package manager owns the program, and cannot install this package in its place.
     pub fn installation(&self, file: &Path) -> Result<Option<Command>> {
         let mut command = match (self, Kind::of(file)?) {
-            (Self::Dpkg { package }, Kind::Deb) => dpkg(package, file)?,
+            (Self::Dpkg { package }, Kind::Deb) => dpkg::installation(package, file)?,
             (Self::Dpkg { .. }, _) => bail!("dpkg owns its program, so it takes only a .deb"),
             (Self::Installer { prefix }, Kind::Tarball) => installer(prefix, file)?,
             (Self::Installer { .. }, _) => return Ok(None),
@@ -77,22 +86,6 @@ impl Owner {
         command.env("PATH", SYSTEM_PATH);
         Ok(Some(command))
     }
-}
-
-fn dpkg(package: &str, file: &Path) -> Result<Command> {
-    let mut query = Command::new("dpkg-deb");
-    query.arg("--field").arg(file).arg("Package");
-    let name = output_of(&mut query)?;
-    ensure!(
-        name == package,
-        "its program belongs to the package {package}, not to {name}"
-    );
-
-    // Nobody can answer a question, so configuration files that were edited stay.
-    let mut dpkg = Command::new("dpkg");
-    dpkg.args(["--force-confdef", "--force-confold", "--install"])
-        .arg(file);
-    Ok(dpkg)
 }
 
 /// Runs the new release's own script, which knows where its units and man pages go.
@@ -116,6 +109,8 @@ fn search(manager: &str, words: &[&str], file: &Path) -> Result<Option<String>> 
     match output.status.code() {
         Some(0) => Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned())),
         Some(1) => Ok(None),
+        // Without its database, pacman is only a tool on another distribution.
+        _ if manager == "pacman" && !Path::new(PACMAN_DATABASE).exists() => Ok(None),
         _ => bail!(
             "{manager} cannot tell whether it owns {}: {}",
             file.display(),

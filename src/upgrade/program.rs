@@ -3,10 +3,13 @@
 //! The staged program is in a directory beside the installed file. There it may be executed, one
 //! rename installs it, and its processes have the usual name.
 
+use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+
+use rustix::fs::{FlockOperation, flock};
 
 use super::message::Runs;
 
@@ -45,11 +48,21 @@ impl Program {
         self.staging_dir().join(name)
     }
 
-    /// Whether the staging directory is this user's. In a shared parent, anybody can create it.
     pub fn owns_staging_dir(&self) -> bool {
-        let user = rustix::process::geteuid().as_raw();
-        let metadata = self.staging_dir().symlink_metadata();
-        metadata.is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == user)
+        is_own_dir(&self.staging_dir())
+    }
+
+    /// Marks the staged program as in use, until the returned file is dropped.
+    pub fn hold_staged(&self) -> io::Result<File> {
+        let dir = File::open(self.staging_dir())?;
+        flock(&dir, FlockOperation::LockShared)?;
+        Ok(dir)
+    }
+
+    /// Whether the guard of any service of this machine uses the staged program.
+    pub fn is_staged_held(&self) -> bool {
+        File::open(self.staging_dir())
+            .is_ok_and(|dir| flock(dir, FlockOperation::NonBlockingLockExclusive).is_err())
     }
 
     /// Returns which file the process runs, or `None` if it has exited.
@@ -60,6 +73,13 @@ impl Program {
             _ => Runs::Other,
         })
     }
+}
+
+/// Whether a directory is this user's. In a shared parent, anybody can create it.
+pub(super) fn is_own_dir(dir: &Path) -> bool {
+    let user = rustix::process::geteuid().as_raw();
+    let metadata = dir.symlink_metadata();
+    metadata.is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == user)
 }
 
 /// Returns the file from which a process starts its children. `started_from` is the process's own

@@ -33,7 +33,7 @@ pub fn run(files: &Files, order: &Order) -> Result<Release> {
         files.remove(Entry::Package)?;
     }
 
-    let release = net::current_thread()?.block_on(probe(&program.staged()))?;
+    let release = release_of(&program.staged())?;
     check(&release, format::open(&files.data_dir)?)?;
     Ok(release)
 }
@@ -79,8 +79,12 @@ fn unpack(package: &Path, program: &Program, wanted: &Digest) -> Result<()> {
     write().with_context(|| format!("cannot write {}", staged.display()))
 }
 
-/// Asks the staged program for its release. Running it finds a wrong architecture, missing
-/// libraries and a `noexec` mount alike.
+/// Asks a program for its release. Running it finds a wrong architecture, missing libraries and a
+/// `noexec` mount alike.
+pub fn release_of(program: &Path) -> Result<Release> {
+    net::current_thread()?.block_on(probe(program))
+}
+
 async fn probe(staged: &Path) -> Result<Release> {
     let mut command = tokio::process::Command::new(staged);
     let running = command.arg(helper::COMMAND).kill_on_drop(true).output();

@@ -18,8 +18,16 @@ pub fn output_of(command: &mut Command) -> Result<String> {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }
 
-    match String::from_utf8_lossy(&output.stderr).trim() {
-        "" => bail!("{name} has failed ({})", output.status),
-        complaint => bail!("{}", complaint.trim_start_matches("kontiki: ")),
+    match complaint(&output.stderr) {
+        Some(complaint) => bail!(complaint),
+        None => bail!("{name} has failed ({})", output.status),
     }
+}
+
+/// Returns a program's standard error as one line, or `None` if it is empty.
+pub fn complaint(stderr: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(stderr);
+    let lines = text.trim_start_matches("kontiki: ").lines().map(str::trim);
+    let lines: Vec<_> = lines.filter(|line| !line.is_empty()).collect();
+    (!lines.is_empty()).then(|| lines.join(" "))
 }

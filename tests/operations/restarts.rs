@@ -85,7 +85,7 @@ fn requests_go_on_while_the_agent_is_stopped_killed_or_without_a_server() {
 
     let visitor = Visitor::start(machines);
     let long_request = wait_for("a response to begin", TIMEOUT, || begin_request(&machine));
-    let first = pids(&machine, "data-plane");
+    let first = machine.pids("data-plane");
     await_eq(|| statuses(&machine.address), STATUSES);
     let (stop_probing, stopped) = mpsc::channel();
     let address = machine.address.clone();
@@ -106,13 +106,13 @@ fn requests_go_on_while_the_agent_is_stopped_killed_or_without_a_server() {
     let second = await_successor(&machine, &first);
     machine.succeed(&format!(
         "kill -KILL {}",
-        pids(&machine, "node-agent").join(" ")
+        machine.pids("node-agent").join(" ")
     ));
     let third = await_successor(&machine, &[first, second].concat());
 
     machine.kubectl("exec slow -- touch /tmp/go");
     assert!(long_request.lines().any(|line| line.unwrap() == "ended"));
-    await_eq(|| pids(&machine, "data-plane").join(" "), &third.join(" "));
+    await_eq(|| machine.pids("data-plane").join(" "), &third.join(" "));
     println!("{}", visitor.assert_none_failed());
     drop(stop_probing);
     assert_eq!(probing.join().unwrap(), [""; 0]);
@@ -125,22 +125,13 @@ fn requests_go_on_while_the_agent_is_stopped_killed_or_without_a_server() {
     assert_eq!(statuses(&machine.address), STATUSES);
 
     machine.succeed("kontiki reset --keep-data --yes");
-    assert_eq!(pids(&machine, "data-plane"), [""; 0]);
-}
-
-/// Returns the IDs of the processes that run this subcommand.
-fn pids(machine: &Machine, subcommand: &str) -> Vec<String> {
-    let list = format!(
-        "cd /proc; for pid in [0-9]*; do \
-         test \"$(tr '\\0' ' ' <$pid/cmdline | cut -d' ' -f2)\" != {subcommand} || echo $pid; done"
-    );
-    machine.succeed(&list).lines().map(str::to_owned).collect()
+    assert_eq!(machine.pids("data-plane"), [""; 0]);
 }
 
 /// Waits until a data plane that is not among the `earlier` pids is in charge. Returns the new pids.
 fn await_successor(machine: &Machine, earlier: &[String]) -> Vec<String> {
     wait_for("a new data plane", TIMEOUT, || {
-        let mut new = pids(machine, "data-plane");
+        let mut new = machine.pids("data-plane");
         new.retain(|pid| !earlier.contains(pid));
 
         // The data plane in charge has the listener at which the next agent finds it.

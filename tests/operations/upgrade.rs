@@ -1,20 +1,24 @@
 //! `kontiki upgrade` on simulated machines.
 //!
-//! The debug program is large, so only the tests of a successful upgrade upload it. The others use
-//! scripts, which describe themselves like a release and then misbehave.
+//! The debug program is large, so the tests upload it only if it has to run. The others use scripts,
+//! which describe themselves like a release and then misbehave.
 
 mod access;
+mod control;
 mod failures;
+mod flaws;
 mod packages;
 pub(super) mod programs;
+mod releases;
 mod rollout;
 
 use std::path::Path;
 
 use tempfile::TempDir;
 
+use crate::support::dev::TIMEOUT;
 use crate::support::machines::{Machine, Network};
-use crate::support::text;
+use crate::support::{KONTIKI, text, wait_for};
 
 struct Site<const N: usize> {
     machines: [Machine; N],
@@ -24,10 +28,17 @@ struct Site<const N: usize> {
 
 impl<const N: usize> Site<N> {
     fn boot(names: [&str; N]) -> Self {
+        Self::boot_with(KONTIKI.as_ref(), names)
+    }
+
+    fn boot_with(program: &Path, names: [&str; N]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut network = Network::enter().unwrap();
         let machines = names.map(|name| Machine::boot(&mut network, dir.path(), name));
-        machines.iter().for_each(programs::make_private);
+        for machine in &machines {
+            machine.install(program);
+            programs::make_private(machine);
+        }
 
         Self {
             machines,
@@ -47,6 +58,24 @@ fn found(machine: &Machine, name: &str) -> Vec<String> {
     let commands = machine.join_commands("up");
     machine.await_node(name);
     commands
+}
+
+/// Starts `kontiki up` on the machines `first`, `second` and `third`.
+pub(super) fn found_three([first, second, third]: &[Machine; 3]) {
+    let join = found(first, "first").swap_remove(0);
+    for (machine, name) in [(second, "second"), (third, "third")] {
+        machine.spawn_up(&join);
+        first.await_node(name);
+    }
+    first.await_status(0, |report| report["votersUp"] == 3);
+}
+
+/// Waits for the end of the machine's command `upgrade`, and returns its errors.
+fn await_end(machine: &Machine) -> String {
+    wait_for("the command to end", 2 * TIMEOUT, || {
+        (!machine.runs("upgrade")).then_some(())
+    });
+    machine.logged("upgrade")
 }
 
 pub(super) fn command(package: &Path, flags: &str) -> String {

@@ -251,6 +251,15 @@ impl Machine {
         format!("/proc/{}/root{absolute}", self.init).into()
     }
 
+    /// Returns the IDs of the processes that run this subcommand.
+    pub fn pids(&self, subcommand: &str) -> Vec<String> {
+        let list = format!(
+            "cd /proc; for pid in [0-9]*; do \
+             test \"$(tr '\\0' ' ' <$pid/cmdline | cut -d' ' -f2)\" != {subcommand} || echo $pid; done"
+        );
+        self.succeed(&list).lines().map(str::to_owned).collect()
+    }
+
     /// Whether a command of [`Machine::spawn`] still runs.
     pub fn runs(&self, name: &str) -> bool {
         self.run(&format!("kill -0 $(cat '{}')", self.pid(name)))

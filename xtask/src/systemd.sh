@@ -1,6 +1,6 @@
 #!/bin/bash
-# Follows docs/guide/install.md: installs, runs a Deployment, upgrades and reboots; then finds the pods, changes to
-# the single unit, and removes. Last, an ordinary user with a session of systemd follows docs/guide/dev.md.
+# Follows docs/guide/install.md: installs, runs a Deployment, upgrades in both ways and reboots; then finds the pods,
+# changes to the single unit, and removes. Last, an ordinary user with a session of systemd follows docs/guide/dev.md.
 cd /test || exit
 export KUBECONFIG='' HOME=/root SYSTEMD_COLORS=0 SYSTEMD_PAGER=
 server=kontiki-server agent=kontiki-node-agent
@@ -153,6 +153,29 @@ upgrade() {
     expect '' find . -name stops
 }
 
+installed() { dpkg-query --showformat '${Version}' --show kontiki; }
+
+upgrade_and_roll_back() {
+    step "running kontiki upgrade"
+    local version settings
+    version=$(installed) settings=$(cat /etc/default/kontiki*)
+    must dpkg-deb --raw-extract kontiki.deb next
+    echo next >> next/usr/bin/kontiki
+    sed -i 's/^Version: .*/Version: 999/' next/DEBIAN/control
+    must dpkg-deb --build -Znone next next.deb
+    sha256sum next.deb > next.deb.sha256
+
+    kontiki upgrade next.deb --yes --timeout 10m || fail "kontiki upgrade"
+    expect 999 installed
+    pods_are_untouched
+
+    step "running kontiki upgrade --rollback"
+    kontiki upgrade --rollback --yes --timeout 10m || fail "kontiki upgrade --rollback"
+    expect "$version" installed
+    expect "$settings" cat /etc/default/kontiki*
+    pods_are_untouched
+}
+
 troubles_of_last_boot() { journalctl --quiet --boot -1 _PID=1 --grep 'Failed|Killing|timed out|remains running' 2>&1; }
 
 find_pods_back() {
@@ -167,7 +190,8 @@ find_pods_back() {
 leftovers() {
     grep --files-with-matches kontiki /proc/[0-9]*/comm
     grep kontiki /proc/self/mountinfo
-    ls -d /sys/fs/cgroup/kontiki /sys/class/net/k* /usr/bin/kontiki /etc/default/kontiki* /etc/systemd/system/*/kontiki*
+    ls -d /sys/fs/cgroup/kontiki /sys/class/net/k* /usr/bin/kontiki /usr/bin/.kontiki-* /etc/default/kontiki* \
+        /etc/systemd/system/*/kontiki*
 } 2>/dev/null
 
 use_single_unit() {
@@ -243,6 +267,7 @@ if [ ! -e rebooted ]; then
     install_and_start
     deploy
     disturb
+    upgrade_and_roll_back
     upgrade
     units_are_sound
     touch rebooted

@@ -172,6 +172,7 @@ const GUARDS: &[&str] = &[
     "e2e operations::import_through_api::",
     "e2e operations::upgrade::failures::a_machine_returns_",
     "e2e operations::upgrade::failures::an_unfit_",
+    "e2e operations::upgrade::flaws::a_release_fails_whose_data_plane_dies",
     "e2e operations::upgrade::rollout::an_interrupted_",
     "e2e operations::volume_stories::",
     "e2e program::bench::verification_",

@@ -2,8 +2,8 @@
 //!
 //! It asks each member on its peer port, so it needs neither quorum nor a running server on this
 //! machine. [`survey`] asks, [`report`] judges, [`text`] prints. [`note`] is the server's side.
-//! [`applications`] adds what `kontiki why` finds, and [`volumes`] what the nodes hold. Away from a
-//! server, [`remote`] has one do the asking.
+//! [`applications`] adds what `kontiki why` finds, [`volumes`] what the nodes hold, and [`upgrade`]
+//! an unfinished upgrade. Away from a server, [`remote`] has one do the asking.
 
 mod applications;
 mod bundle;
@@ -14,6 +14,7 @@ pub mod silence;
 pub mod stall;
 pub mod survey;
 pub mod text;
+pub mod upgrade;
 pub mod volumes;
 
 use std::path::PathBuf;
@@ -88,10 +89,12 @@ fn show(arguments: &Arguments) -> Result<Severity> {
         .ok()
         .filter(|_| report.quorum.has_quorum)
         .cloned();
-    let (found, mut volumes) = runtime.block_on(futures::future::join(
+    let (found, mut volumes, upgrade) = runtime.block_on(futures::future::join3(
         applications::find(api, &report),
-        Volumes::survey(usable),
+        Volumes::survey(usable.clone()),
+        upgrade::find(usable),
     ));
+    report.add(upgrade);
     if let Some(volumes) = &mut volumes {
         report.add(std::mem::take(&mut volumes.problems));
     }

@@ -1,42 +1,61 @@
 //! `kontiki upgrade`: takes a new program through the cluster, one machine at a time.
 //!
-//! [`source`] gets and verifies the package. [`cluster`] asks the servers and agents, [`plan`] and
-//! [`health`] judge their answers, and [`rollout`] upgrades one machine. The command keeps no
-//! state: run again, it learns from the machines what is left. [`crate::upgrade`] is the machines'
-//! side.
+//! [`source`] gets and verifies the package. [`cluster`] asks the servers and agents, and [`plan`]
+//! and [`health`] judge their answers. Under the [`lock`], [`staging`] puts the program on the
+//! machines, and [`rollout`] upgrades each through its [`trial`]. Run again, the command learns
+//! from the machines what is left. [`crate::upgrade`] is the machines' side.
 
+mod choice;
 mod cluster;
+mod download;
 mod health;
+mod lock;
 mod plan;
 mod rollout;
 mod source;
+mod staging;
+mod trial;
 
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use futures::StreamExt as _;
+use anyhow::{Context, Result, anyhow, ensure};
+use futures::future::OptionFuture;
 use kontiki_admin::confirm::Confirm;
 use kontiki_admin::text::print;
 use kontiki_admin::{local, net};
 use kontiki_node_agent::config::flags;
+use kontiki_rules::text::escaped;
 
+use self::choice::Choice;
 use self::cluster::Cluster;
+use self::lock::Lock;
 use self::plan::{Course, Machine, Plan};
 use self::rollout::Rollout;
 use self::source::Package;
+use self::staging::Staging;
+use crate::commands::inspect::status::report::Member;
 use crate::commands::inspect::status::survey::Access;
-use crate::upgrade::limits::{MACHINES_AT_ONCE, STEADY_DURATION};
+use crate::process::signals;
+use crate::upgrade::limits::STEADY_DURATION;
+use crate::upgrade::message::Direction;
 use crate::upgrade::package::Digest;
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Arguments {
     /// A Debian package, a release's tarball, or the program itself.
-    #[arg(value_name = "FILE|URL")]
-    package: String,
-    /// Its checksum [default: the one in FILE.sha256].
+    #[arg(value_name = "FILE|URL", required_unless_present = "rollback")]
+    package: Option<String>,
+    /// Its checksum [default: the one in FILE.sha256, or in SHA256SUMS beside it].
     #[arg(long, value_name = "HEX", value_parser = Digest::parse)]
     sha256: Option<Digest>,
+    /// Go back to the program that the last upgrade has replaced.
+    #[arg(long, conflicts_with_all = ["package", "sha256"])]
+    rollback: bool,
+    #[command(flatten)]
+    choice: Choice,
     /// Check that each machine can run the program, but restart and install nothing.
     #[arg(long)]
     dry_run: bool,
@@ -44,6 +63,10 @@ pub struct Arguments {
     /// one.
     #[arg(long, value_name = "DURATION", default_value = "3m", value_parser = flags::duration)]
     timeout: Duration,
+    /// Keep the first server and the first node on trial for this long, before anything else is
+    /// upgraded.
+    #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
+    watch: Option<Duration>,
     #[command(flatten)]
     confirm: Confirm,
     #[command(flatten)]
@@ -61,37 +84,101 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(arguments.upgrade())
 }
 
+/// Whether the restart of the server in `data_dir` would cost the quorum. Guards ask this. It is
+/// false for an agent's directory, and for a server that does not answer.
+pub fn is_needed_for_quorum(data_dir: &Path) -> bool {
+    let access = Access::of(local::Server {
+        data_dir: data_dir.to_owned(),
+    });
+    let ask = || {
+        let own = access.own_id()?.to_string();
+        let surveyed = net::current_thread().ok()?.block_on(access.members());
+        let members = Member::all(&surveyed.ok()?);
+        let own = members.iter().find(|member| member.id == own)?;
+        Some(health::is_needed(own, &members))
+    };
+    ask().unwrap_or(false)
+}
+
 impl Arguments {
     async fn upgrade(&self) -> Result<()> {
-        let package = Package::get(&self.package, self.sha256.as_ref()).await?;
-        let cluster = Cluster::connect(&self.access).await?;
-        let plan = Plan::new(cluster.survey().await?, &package.program)?;
-        let rollout = Rollout {
-            cluster: &cluster,
-            package: &package,
-            timeout: self.timeout,
+        let get = |source| Package::get(source, self.sha256.as_ref());
+        let package = OptionFuture::from(self.package.as_deref().map(get)).await;
+        let package = package.transpose()?;
+        let cluster = Cluster::connect(&self.access, &self.choice, self.direction()).await?;
+
+        let interrupt = signals::shutdown()?;
+        let hangup = signals::hangup()?;
+        let lock = Lock::acquire(&cluster).await?;
+        let staging = Staging::new(&cluster, package.as_ref());
+
+        let interrupted = || Err(anyhow!("interrupted: run the command again to resume"));
+        let outcome = tokio::select! {
+            outcome = self.upgrade_locked(&cluster, &lock, &staging) => outcome,
+            lost = lock.keep() => return Err(lost),
+            () = interrupt.cancelled() => interrupted(),
+            () = hangup => interrupted(),
         };
 
-        let resumed = plan.machines_with(&Course::Resume);
-        let waiting = plan.machines_with(&Course::Upgrade);
-        let has_work = !resumed.is_empty() || !waiting.is_empty();
-        if has_work && !self.dry_run {
-            self.confirm.ask(&plan.to_string())?
+        // If another command has taken over, the staged programs are its own.
+        if lock.is_lost().await {
+            return outcome;
+        }
+        tokio::select! {
+            () = staging.discard_all() => lock.release().await,
+            _ = lock.keep() => {}
+        }
+        outcome
+    }
+
+    fn direction(&self) -> Direction {
+        if self.rollback {
+            Direction::Back
         } else {
-            print(&plan)
+            Direction::Forward
+        }
+    }
+
+    async fn upgrade_locked(
+        &self,
+        cluster: &Cluster<'_>,
+        lock: &Lock<'_>,
+        staging: &Staging<'_>,
+    ) -> Result<()> {
+        let report = cluster.await_health().await?;
+        let survey = cluster.survey().await?;
+        let mut plan = Plan::new(survey, staging.package_program(), &self.choice)?;
+        for machine in plan.machines_with(&Course::Upgrade) {
+            health::ensure_spare(machine, &report.members)?;
         }
 
+        // Only a machine that runs the program learns its release.
+        if let Some(&first) = plan.machines_with(&Course::Upgrade).first() {
+            plan.release = staging.stage_all(&[first], &plan.program).await?;
+        }
+
+        let waiting = plan.machines_with(&Course::Upgrade);
+        let has_work = !waiting.is_empty() || !plan.machines_with(&Course::Resume).is_empty();
+        if has_work && !self.dry_run {
+            self.ask(plan.to_string()).await?;
+        } else {
+            print(&plan);
+        }
+
+        staging.stage_all(&waiting, &plan.program).await?;
         if self.dry_run {
-            stage_all(&rollout, &waiting).await?;
-            discard_all(&rollout, &waiting).await;
             print("This was a dry run: nothing was changed.\n");
         } else {
-            // Running trials come first, because their guards do not wait. The interrupted command
-            // has saved a backup.
-            for machine in resumed {
-                rollout.upgrade(machine).await?;
-            }
-            self.upgrade_all(&rollout, waiting).await?;
+            let rollout = Rollout {
+                cluster,
+                lock,
+                staging,
+                plan: &plan,
+                direction: self.direction(),
+                timeout: self.timeout,
+            };
+            self.upgrade_all(&rollout).await?;
+            lock.settle();
             print(plan.conclusion());
         }
 
@@ -103,32 +190,63 @@ impl Arguments {
         Ok(())
     }
 
-    async fn upgrade_all(&self, rollout: &Rollout<'_>, mut waiting: Vec<&Machine>) -> Result<()> {
-        if waiting.is_empty() {
-            return Ok(());
-        }
-        stage_all(rollout, &waiting).await?;
-
-        let outcome = self.upgrade_staged(rollout, &mut waiting).await;
-        discard_all(rollout, &waiting).await;
-        outcome
+    /// Asks on another thread, so that the lock is renewed and a signal is heard meanwhile.
+    async fn ask(&self, plan: String) -> Result<()> {
+        let confirm = self.confirm;
+        let (answer, answered) = tokio::sync::oneshot::channel();
+        std::thread::spawn(move || answer.send(confirm.ask(&plan)));
+        answered.await?
     }
 
-    /// After a failure, `waiting` has the machines whose turn has not come.
-    async fn upgrade_staged(
-        &self,
-        rollout: &Rollout<'_>,
-        waiting: &mut Vec<&Machine>,
-    ) -> Result<()> {
-        self.save_backup().await?;
+    async fn upgrade_all(&self, rollout: &Rollout<'_>) -> Result<()> {
+        let plan = rollout.plan;
+        let mut has_changed_any = !plan.machines_with(&Course::Done).is_empty();
+        let mut upgrade = async |machine: &Machine, watch| {
+            let outcome = rollout.upgrade(machine, watch).await;
+            let outcome = outcome.map_err(|why| self.stopped(machine, &why, has_changed_any));
+            has_changed_any = true;
+            outcome
+        };
 
+        // Running trials come first, because their guards do not wait. The interrupted command has
+        // saved a backup.
+        for machine in plan.machines_with(&Course::Resume) {
+            upgrade(machine, None).await?;
+        }
+
+        let mut waiting = plan.machines_with(&Course::Upgrade);
+        if !waiting.is_empty() {
+            self.save_backup().await?;
+        }
+
+        let mut watched_roles = BTreeSet::new();
         while !waiting.is_empty() {
             // Each restart may have moved the leadership.
             let leader = rollout.cluster.await_health().await?.quorum.leader;
-            let machine = plan::take_next(waiting, leader.as_deref());
-            rollout.upgrade(machine).await?;
+            let machine = plan::take_next(&mut waiting, leader.as_deref());
+
+            let known = watched_roles.len();
+            watched_roles.extend(machine.parts().map(|part| part.role));
+            let has_new_role = watched_roles.len() > known;
+            upgrade(machine, self.watch.filter(|_| has_new_role)).await?;
         }
         Ok(())
+    }
+
+    fn stopped(
+        &self,
+        machine: &Machine,
+        why: &anyhow::Error,
+        has_changed_any: bool,
+    ) -> anyhow::Error {
+        let advice = if has_changed_any && !self.rollback {
+            "Other machines have the new program. Mend the cause and run the command again, or go \
+             back with `kontiki upgrade --rollback`."
+        } else {
+            "Mend the cause before you run the command again."
+        };
+        let line = format!("the upgrade has stopped at {}: {why:#}", machine.name);
+        anyhow!("{}\n{advice}", escaped(&line))
     }
 
     async fn save_backup(&self) -> Result<()> {
@@ -147,27 +265,9 @@ impl Arguments {
     }
 }
 
-/// Stages the program on every machine, or on none if a machine cannot run it.
-async fn stage_all(rollout: &Rollout<'_>, machines: &[&Machine]) -> Result<()> {
-    let stage = async |machine: &&Machine| {
-        let refusal = rollout.stage(machine).await.err()?;
-        Some(format!("\n  {}: {refusal:#}", machine.name))
-    };
-    let outcomes = futures::stream::iter(machines).map(stage);
-    let outcomes: Vec<_> = outcomes.buffered(MACHINES_AT_ONCE).collect().await;
-
-    let refusals: String = outcomes.into_iter().flatten().collect();
-    if !refusals.is_empty() {
-        discard_all(rollout, machines).await;
-        bail!("nothing was changed, because these machines refuse the package:{refusals}");
-    }
-    Ok(())
-}
-
-async fn discard_all(rollout: &Rollout<'_>, machines: &[&Machine]) {
-    let machines = futures::stream::iter(machines.iter().copied());
-    let discard = |machine| rollout.discard(machine);
-    machines
-        .for_each_concurrent(MACHINES_AT_ONCE, discard)
-        .await;
+/// Prints a line about a machine. A reader that has left, as over a broken SSH connection, does not
+/// stop the upgrade.
+fn show(machine: &Machine, text: &str) {
+    let line = format!("{}: {text}", machine.name);
+    print(format_args!("{}\n", escaped(&line)));
 }

@@ -83,7 +83,12 @@ fn a_machine_returns_to_the_old_program_by_itself() {
     });
     first.kill("upgrade");
 
-    first.await_status(0, |report| report["nodes"][0]["isReady"] == true);
+    first.await_status(1, |report| {
+        let is_abandoned = report["problems"]
+            .to_string()
+            .contains("abandoned at first");
+        is_abandoned && report["nodes"][0]["isReady"] == true
+    });
     assert_eq!(programs::inode(first), installed);
     programs::assert_runs(first, &[], KONTIKI.as_ref());
     let printed = first.succeed(&command(&hanging, "--dry-run"));
@@ -106,7 +111,7 @@ fn an_unhealthy_cluster_is_not_touched() {
     let printed = refusal(first, &command(&release, ""));
     assert_says(
         &printed,
-        "the cluster is not healthy: node worker is not ready",
+        "node worker is not ready. See `kontiki status`, or pass --skip worker",
     );
     assert!(!first.logged("server").contains("upgrade: restarting"));
 }

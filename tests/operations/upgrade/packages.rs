@@ -1,18 +1,28 @@
-//! A program that dpkg owns. Each machine has its own `/var/lib/dpkg`, and the package puts its one
-//! file into the machine's directory.
+//! A program that dpkg owns. Each machine has its own `/var/lib/dpkg`, and the package puts its
+//! files into the machine's directory.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{Site, assert_says, command, programs, refusal};
+use rustix::fs::{FlockOperation, fcntl_lock};
+
+use super::{Site, assert_says, await_end, command, programs, refusal};
+use crate::support::dev::TIMEOUT;
 use crate::support::machines::Machine;
-use crate::support::{KONTIKI, succeed};
+use crate::support::{KONTIKI, succeed, wait_for};
+
+const STATUS: &str = "dpkg-query --show --showformat '${Version} ${Status}' kontiki";
 
 struct Package {
     file: PathBuf,
     /// A copy of the program that the package contains.
     program: PathBuf,
+}
+
+/// The package's configuration file.
+fn settings(machine: &Machine) -> PathBuf {
+    machine.program().with_file_name("settings")
 }
 
 fn build(machine: &Machine, dir: &Path, version: &str) -> Package {
@@ -26,6 +36,14 @@ fn build(machine: &Machine, dir: &Path, version: &str) -> Package {
     );
     fs::create_dir(tree.join("DEBIAN")).unwrap();
     fs::write(tree.join("DEBIAN/control"), control).unwrap();
+
+    let settings = settings(machine);
+    fs::write(tree.join(settings.strip_prefix("/").unwrap()), version).unwrap();
+    fs::write(
+        tree.join("DEBIAN/conffiles"),
+        format!("{}\n", settings.display()),
+    )
+    .unwrap();
 
     let file = tree.with_added_extension("deb");
     succeed(
@@ -55,8 +73,36 @@ fn a_program_that_dpkg_owns_is_changed_only_through_dpkg() {
         "dpkg owns its program",
     );
 
-    first.succeed(&command(&new.file, ""));
+    first.succeed("echo kontiki hold | dpkg --set-selections");
+    assert_says(&refusal(first, &command(&new.file, "")), "is on hold");
+    assert_eq!(first.succeed(STATUS), "1 hold ok installed");
+    first.succeed("echo kontiki install | dpkg --set-selections");
+
+    fs::write(settings(first), "edited").unwrap();
+    upgrade_while_apt_runs(first, &new);
     programs::assert_runs(first, &["server"], &new.program);
-    let status = first.succeed("dpkg-query --show --showformat '${Version} ${Status}' kontiki");
-    assert_eq!(status, "2 install ok installed");
+    assert_eq!(first.succeed(STATUS), "2 install ok installed");
+
+    first.succeed("kontiki upgrade --rollback --yes");
+    programs::assert_runs(first, &["server"], &old.program);
+    assert_eq!(first.succeed(STATUS), "1 install ok installed");
+
+    // dpkg must still know that the file was edited.
+    first.succeed(&command(&new.file, ""));
+    assert_eq!(fs::read_to_string(settings(first)).unwrap(), "edited");
+}
+
+fn upgrade_while_apt_runs(machine: &Machine, package: &Package) {
+    let lock = File::create(machine.path("/var/lib/dpkg/lock-frontend")).unwrap();
+    fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).unwrap();
+
+    machine.spawn("upgrade", &command(&package.file, ""));
+    wait_for("the guard to wait", 2 * TIMEOUT, || {
+        let printed = machine.printed("upgrade");
+        printed.contains("waiting for dpkg's lock").then_some(())
+    });
+    drop(lock);
+
+    await_end(machine);
+    assert_says(&machine.printed("upgrade"), "1 of 1 machines");
 }

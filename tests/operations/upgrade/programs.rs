@@ -6,8 +6,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::support::dev::TIMEOUT;
 use crate::support::machines::Machine;
-use crate::support::{KONTIKI, succeed};
+use crate::support::{KONTIKI, succeed, wait_for};
 
 /// Gives the machine a program file of its own, since an upgrade would replace the tests' shared file.
 pub fn make_private(machine: &Machine) {
@@ -67,6 +68,14 @@ pub fn staging_dir(machine: &Machine) -> PathBuf {
 pub fn executable(machine: &Machine, name: &str) -> PathBuf {
     let output = machine.run(&format!("readlink /proc/$(cat ../{name}.pid)/exe"));
     crate::support::text(&output.stdout).trim().into()
+}
+
+/// Waits until the machine's command `name` runs the staged program.
+pub fn await_trial(machine: &Machine, name: &str) {
+    let staged = staging_dir(machine).join("kontiki");
+    wait_for("the trial", 3 * TIMEOUT, || {
+        (executable(machine, name) == staged).then_some(())
+    });
 }
 
 /// Checks that the machine has `program` installed, that its commands `names` run it, and that the

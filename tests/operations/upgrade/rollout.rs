@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::programs::{self, assert_runs};
-use super::{Site, assert_says, command, found};
+use super::programs::{self, assert_runs, await_trial};
+use super::{Site, assert_says, await_end, command, found};
 use crate::support::dev::TIMEOUT;
 use crate::support::images::busybox_image;
-use crate::support::machines::{KUBECONFIG, Machine};
+use crate::support::machines::KUBECONFIG;
 use crate::support::{KONTIKI, succeed, wait_for};
 
 const UNIT: &str = "lib/systemd/system/kontiki.service";
@@ -32,14 +32,6 @@ fn pack_release(dir: &Path) -> PathBuf {
     tar.current_dir(dir).args(["-I", "gzip -1", "-cf"]);
     succeed(tar.arg(&tarball).arg("release"));
     tarball
-}
-
-/// Waits until the machine's command `name` runs the staged program.
-fn await_trial(machine: &Machine, name: &str) {
-    let staged = programs::staging_dir(machine).join("kontiki");
-    wait_for("the trial", 3 * TIMEOUT, || {
-        (programs::executable(machine, name) == staged).then_some(())
-    });
 }
 
 #[test]
@@ -149,10 +141,7 @@ fn a_machine_of_two_services_returns_as_a_whole() {
     await_trial(first, "agent");
     first.kill("agent");
 
-    wait_for("the command to end", TIMEOUT, || {
-        (!first.runs("upgrade")).then_some(())
-    });
-    assert_says(&first.logged("upgrade"), "It runs the old program again");
+    assert_says(&await_end(first), "It runs the old program again");
     assert_runs(first, &["server"], KONTIKI.as_ref());
     first.await_status(0, |report| report["nodes"][0]["isReady"] == true);
 }

@@ -10,7 +10,7 @@ use kontiki_store::maintenance::usage::Usage;
 use serde::{Deserialize, Serialize};
 
 pub use self::nodes::NodeRow;
-use self::nodes::{skew, under_pressure, unready};
+use self::nodes::{degraded, skew, under_pressure, unready};
 use self::servers::{
     AUTHORITY_WARNING_S, differing_keys, expiring, overdue_backup, problems_of_member,
     short_of_room_for_snapshot,
@@ -366,12 +366,18 @@ impl Report {
 
         self.spare_live_machines(&rows);
         self.add(unready(&rows).into_iter().chain(under_pressure(&rows)));
+        self.add(degraded(&rows));
 
         // A server that has made the report has compared only the servers.
         self.problems
             .retain(|problem| !problem.message.starts_with(SKEW));
         self.add(skew(&self.members, &rows, installed));
         self.nodes = nodes.is_ok().then_some(rows);
+    }
+
+    /// Returns a sentence about the ready nodes whose agents report nothing about their parts.
+    pub fn unchecked(&self) -> Option<String> {
+        nodes::unchecked(self.nodes.as_deref()?)
     }
 
     /// A machine whose Node is ready reaches the cluster, even if this one cannot reach it.

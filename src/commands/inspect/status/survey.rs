@@ -12,7 +12,7 @@ use kontiki_auth::pki::API_SERVER_NAME;
 use kontiki_auth::pki::store::StoreFiles;
 use kontiki_data_dir::identity::ClusterIdentity;
 use kontiki_store::cluster::join::ListedMember;
-use kontiki_store::ids::{ClusterId, LogIndex};
+use kontiki_store::ids::{ClusterId, LogIndex, MemberId};
 use kontiki_store::io::disk::LocalDisk;
 use kontiki_store::member::{OVERVIEW_PATH, Overview, member_file};
 use kontiki_store::wal;
@@ -248,15 +248,17 @@ impl Access {
 
     /// Whether the member on this machine is known not to be among `members`.
     pub fn is_removed(&self, members: &[SurveyedMember]) -> bool {
+        self.own_id()
+            .is_some_and(|own| members.iter().all(|asked| asked.member.id != own))
+    }
+
+    /// The id of the member on this machine, according to its log.
+    pub fn own_id(&self) -> Option<MemberId> {
         let dir = &self.server.data_dir;
         let log = std::fs::read_link(dir.join(kontiki_admin::layout::WAL_LINK))
             .unwrap_or_else(|_| dir.join("member/log"));
-        let owner = wal::owner(&LocalDisk, &log).ok().flatten();
-        owner.is_some_and(|owner| {
-            members
-                .iter()
-                .all(|asked| asked.member.id.0 != owner.member)
-        })
+        let owner = wal::owner(&LocalDisk, &log).ok().flatten()?;
+        Some(MemberId(owner.member))
     }
 
     /// Makes the settings for the pages of a peer port.

@@ -63,6 +63,12 @@ pub fn report(report: &Report, now: Timestamp) -> String {
         .find(|member| member.state == "leader");
     parts.extend(leader.and_then(|leader| usage(leader.usage.as_ref()?)));
 
+    parts.extend(
+        report
+            .unchecked()
+            .map(|text| format!("{}\n", escaped(&text))),
+    );
+
     let problems = report.problems.iter().map(|problem| {
         let severity = if problem.severity == Severity::Critical {
             "CRITICAL"

@@ -1,5 +1,6 @@
 //! Reaches each server and node agent directly, with the administrator's certificate.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -9,17 +10,19 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_auth::pki::{API_SERVER_NAME, agent_server_name};
+use kontiki_node_agent::health::{SELF_TEST_PATH, State};
 use serde::de::DeserializeOwned;
 
-use super::health;
-use super::plan::{Part, Reply, Role, Surveyed};
+use super::choice::Choice;
+use super::health::{self, Obstacle};
+use super::plan::{Machine, Part, Reply, Role, Surveyed};
 use crate::commands::inspect::check::machines::agent_url;
 use crate::commands::inspect::status::report::{Member, NodeRow, Report};
 use crate::commands::inspect::status::survey::{self, Access};
 use crate::upgrade::limits::{
-    FIRST_HEALTH_TIMEOUT, MACHINES_AT_ONCE, PROGRESS_TIMEOUT, WORK_TIMEOUT,
+    FIRST_HEALTH_TIMEOUT, MACHINES_AT_ONCE, PROGRESS_TIMEOUT, SELF_TEST_TIMEOUT, WORK_TIMEOUT,
 };
-use crate::upgrade::message::{Answer, PATH, Request};
+use crate::upgrade::message::{Answer, Direction, PATH, Progress, Request};
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -29,6 +32,8 @@ pub struct Cluster<'a> {
     api: kube::Client,
     /// The client for each part. A node that runs another kubelet than Kontiki's has none.
     parts: BTreeMap<Part, Option<kube::Client>>,
+    /// The names of the servers and nodes that may be down.
+    excused: RefCell<BTreeSet<String>>,
 }
 
 #[derive(Debug)]
@@ -42,20 +47,40 @@ pub enum Failure {
 }
 
 impl<'a> Cluster<'a> {
-    /// Finds all servers and nodes. Fails unless the cluster is healthy.
-    pub async fn connect(access: &'a Access) -> Result<Self> {
+    /// Finds all servers and nodes.
+    ///
+    /// The machines of `--skip` may be down at any time. So may those that are down now, unless
+    /// they are to be upgraded. A rollback excuses those too, because it may be their cure.
+    pub async fn connect(
+        access: &'a Access,
+        choice: &Choice,
+        direction: Direction,
+    ) -> Result<Self> {
         let local = access.server.api_config().await?;
         let mut cluster = Self {
             access,
             api: survey::client(local.clone())?,
             parts: BTreeMap::new(),
+            excused: RefCell::new(choice.skip.iter().cloned().collect()),
         };
 
-        let report = cluster.await_health().await?;
+        let (report, nodes) = patiently(async || {
+            let (report, nodes) = cluster.report().await?;
+            match nodes {
+                Ok(nodes) => Ok((report, nodes)),
+                Err(why) => bail!(report.problems.first().map_or(why, |it| it.message.clone())),
+            }
+        })
+        .await?;
         cluster.add_servers(&local, &report.members)?;
-
-        let nodes = survey::list_nodes(local.clone()).await?;
         cluster.add_agents(&local, &nodes)?;
+
+        let names: Vec<_> = cluster.parts.keys().map(|it| it.name.as_str()).collect();
+        choice.check(&names)?;
+        let down = health::obstacles(&report).into_iter();
+        let down = down.filter_map(|obstacle| obstacle.culprit);
+        let excused = down.filter(|name| direction == Direction::Back || !choice.includes(&[name]));
+        cluster.excused.get_mut().extend(excused);
         Ok(cluster)
     }
 
@@ -77,7 +102,7 @@ impl<'a> Cluster<'a> {
             let client = client_for(local, url, API_SERVER_NAME.to_owned())?;
             let server = Part {
                 role: Role::Server,
-                name: member.name.clone(),
+                name: member.label().to_owned(),
             };
             self.parts.insert(server, Some(client));
         }
@@ -112,11 +137,20 @@ impl<'a> Cluster<'a> {
     }
 
     async fn survey_part(&self, part: &Part) -> Result<Surveyed> {
-        let reply = match self.call(part, &Request::Describe).await {
+        let describe = async {
+            // A description may take long, unlike the progress.
+            self.progress(part).await?;
+            self.call(part, &Request::Describe).await
+        };
+        let reply = match describe.await {
             Ok(description) => Reply::Described(description),
             Err(Failure::NoRoute) if self.client(part).is_none() => Reply::Foreign,
             Err(Failure::NoRoute) => Reply::Older,
-            Err(failure) => bail!("cannot ask {part}: {failure}"),
+            Err(_) if self.excused.borrow().contains(&part.name) => Reply::Silent,
+            Err(failure) => bail!(
+                "cannot ask {part}: {failure}. To go on without it, pass --skip {}",
+                part.name
+            ),
         };
         Ok(Surveyed {
             part: part.clone(),
@@ -126,6 +160,19 @@ impl<'a> Cluster<'a> {
 
     fn client(&self, part: &Part) -> Option<&kube::Client> {
         self.parts.get(part)?.as_ref()
+    }
+
+    /// Returns the clients of all API servers, beginning with this machine's.
+    pub fn apis(&self) -> impl Iterator<Item = &kube::Client> + Clone {
+        let servers = self
+            .parts
+            .iter()
+            .filter(|(part, _)| part.role == Role::Server);
+        std::iter::once(&self.api).chain(servers.filter_map(|(_, client)| client.as_ref()))
+    }
+
+    pub async fn progress(&self, part: &Part) -> Result<Progress, Failure> {
+        self.call(part, &Request::Progress).await
     }
 
     pub async fn call<T: DeserializeOwned>(
@@ -161,32 +208,41 @@ impl<'a> Cluster<'a> {
 
     /// Waits up to [`FIRST_HEALTH_TIMEOUT`] for [`Self::health`] to succeed.
     pub async fn await_health(&self) -> Result<Report> {
-        let begun = Instant::now();
-        loop {
-            match self.health().await {
-                Ok(report) => return Ok(report),
-                Err(why) if begun.elapsed() > FIRST_HEALTH_TIMEOUT => {
-                    bail!("the cluster is not healthy: {why:#}. See `kontiki status`")
-                }
-                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-            }
-        }
+        patiently(async || self.health().await).await
     }
 
-    /// Returns the report of `kontiki status`. Fails unless the cluster can spare a machine.
+    /// Returns the report of `kontiki status`. Fails with an [`Obstacle`] unless the cluster can
+    /// spare a machine.
     pub async fn health(&self) -> Result<Report> {
-        let members = self.access.members().await?;
-        let mut report = Report::of_servers(&members, None, Timestamp::now());
-        report.add_nodes(self.access.nodes(&members).await, None);
+        let (report, _) = self.report().await?;
 
-        match health::obstacle(&report) {
-            Some(why) => bail!("{why}"),
+        let excused = self.excused.borrow();
+        let counts = |it: &Obstacle| it.culprit.as_ref().is_none_or(|it| !excused.contains(it));
+        match health::obstacles(&report).into_iter().find(counts) {
+            Some(obstacle) => Err(obstacle.into()),
             None => Ok(report),
         }
     }
 
-    /// Fails unless the server's API is ready.
-    pub async fn check_api(&self, server: &Part) -> Result<()> {
+    async fn report(&self) -> Result<(Report, Result<Vec<Node>, String>)> {
+        let members = self.access.members().await?;
+        let nodes = self.access.nodes(&members).await;
+
+        let mut report = Report::of_servers(&members, None, Timestamp::now());
+        report.add_nodes(nodes.clone(), None);
+        Ok((report, nodes))
+    }
+
+    /// Ends the excuse of a machine whose turn has come.
+    pub fn expect_health_of(&self, machine: &Machine) {
+        let mut excused = self.excused.borrow_mut();
+        for part in machine.parts() {
+            excused.remove(&part.name);
+        }
+    }
+
+    /// Returns the client of a server's API. Fails unless that API is ready.
+    pub async fn ready_api(&self, server: &Part) -> Result<&kube::Client> {
         let client = self.client(server).context("it is no server")?;
         let request = http::Request::get("/readyz").body(Vec::new())?;
 
@@ -195,7 +251,21 @@ impl<'a> Cluster<'a> {
             matches!(answer, Ok(Ok(_))),
             "the API of {server} is not ready"
         );
-        Ok(())
+        Ok(client)
+    }
+
+    /// Has a node's agent try its parts. Returns `None` if its release has no self-test.
+    pub async fn self_test(&self, node: &Part) -> Result<Option<State>> {
+        let client = self.client(node).context("it is no node agent")?;
+        let request = http::Request::get(SELF_TEST_PATH).body(Vec::new())?;
+
+        let answer = tokio::time::timeout(SELF_TEST_TIMEOUT, client.request(request)).await;
+        let answer = answer.with_context(|| format!("the self-test of {node} hangs"))?;
+        match answer.map_err(Failure::from) {
+            Ok(state) => Ok(Some(state)),
+            Err(Failure::NoRoute) => Ok(None),
+            Err(failure) => bail!("{node} does not run its self-test: {failure}"),
+        }
     }
 
     /// Returns the time at which the node has last renewed its Lease.
@@ -208,6 +278,27 @@ impl<'a> Cluster<'a> {
             .with_context(unreadable)?
             .with_context(unreadable)?;
         Ok(lease.spec.and_then(|spec| Some(spec.renew_time?.0)))
+    }
+}
+
+/// Repeats a check of the cluster for up to [`FIRST_HEALTH_TIMEOUT`].
+async fn patiently<T>(check: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let begun = Instant::now();
+    loop {
+        let why = match check().await {
+            Ok(outcome) => return Ok(outcome),
+            Err(why) => why,
+        };
+
+        if begun.elapsed() > FIRST_HEALTH_TIMEOUT {
+            let culprit = why
+                .downcast_ref()
+                .and_then(|it: &Obstacle| it.culprit.as_ref());
+            let skip = culprit.map(|name| format!(", or pass --skip {name}"));
+            let skip = skip.unwrap_or_default();
+            bail!("the cluster is not healthy: {why:#}. See `kontiki status`{skip}");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,15 +1,20 @@
 //! Groups servers and agents into machines, and decides what happens to each and in which order.
 //! Pure.
 
+mod target;
+
 use std::fmt;
 
 use anyhow::{Result, ensure};
 use kontiki_admin::text::titled_table;
 use kontiki_rules::text::escaped;
 
+use self::target::Target;
+use super::choice::Choice;
 use crate::upgrade::message::{Description, Installation, Runs};
 use crate::upgrade::owner::Owner;
 use crate::upgrade::package::Digest;
+use crate::version::Version;
 
 const MANUAL_STEPS: &str = "\
 On one of them at a time, servers first:
@@ -43,9 +48,15 @@ pub enum Reply {
     Older,
     /// The node runs another kubelet than Kontiki's.
     Foreign,
+    /// The part is down, which the command has excused.
+    Silent,
 }
 
 pub struct Plan {
+    /// The checksum of the program that the machines are to run.
+    pub program: Digest,
+    /// The release of that program, once a machine has reported it.
+    pub release: Option<String>,
     machines: Vec<Machine>,
 }
 
@@ -54,6 +65,8 @@ pub struct Plan {
 pub struct Machine {
     pub name: String,
     course: Course,
+    /// The release that the machine runs, if it has said.
+    version: Option<String>,
     /// The services that do not run the new program yet, or run it on trial.
     pub services: Vec<Service>,
 }
@@ -73,6 +86,8 @@ pub enum Course {
     /// An interrupted command has left the new program on trial.
     Resume,
     Done,
+    /// `--only` or `--skip` leaves the machine out.
+    Skipped,
     /// The machine must be upgraded by hand.
     ByHand(Exemption),
 }
@@ -83,6 +98,9 @@ pub enum Exemption {
     OlderRelease,
     OtherKubelet,
     OtherPackageManager(String),
+    Silent,
+    /// A rollback leads to a program that the machine has not kept.
+    NoCopy,
     /// A service has given this reason, which may be of a later release.
     Stated(String),
 }
@@ -96,29 +114,45 @@ enum Turn {
 }
 
 impl Plan {
-    /// Plans the upgrade to the program with this checksum.
+    /// Plans the upgrade to the program with this checksum, or without one the rollback.
     ///
     /// # Errors
-    /// If a machine has another program on trial.
-    pub fn new(survey: Vec<Surveyed>, program: &Digest) -> Result<Self> {
+    /// If a machine has another program on trial, or no machine has a program to go back to.
+    pub fn new(survey: Vec<Surveyed>, package: Option<&Digest>, choice: &Choice) -> Result<Self> {
         let mut services: Vec<Service> = Vec::new();
         let mut left_out: Vec<Machine> = Vec::new();
         for Surveyed { part, reply } in survey {
-            match reply {
-                Reply::Described(description) => add_part(&mut services, part, *description),
-                Reply::Older => leave_out(&mut left_out, part, Exemption::OlderRelease),
-                Reply::Foreign => leave_out(&mut left_out, part, Exemption::OtherKubelet),
-            }
+            let exemption = match reply {
+                Reply::Described(description) => {
+                    add_part(&mut services, part, *description);
+                    continue;
+                }
+                Reply::Silent if adopt(&mut services, &part) => continue,
+                Reply::Silent => Exemption::Silent,
+                Reply::Older => Exemption::OlderRelease,
+                Reply::Foreign => Exemption::OtherKubelet,
+            };
+            leave_out(&mut left_out, part, exemption, choice);
         }
 
+        let target = Target::new(package, &services)?;
+        let release = target.release(&services);
         let mut machines = Vec::new();
         while let Some(first) = services.first() {
             let installation = first.installation().clone();
             let sharing = services.extract_if(.., |it| *it.installation() == installation);
-            machines.push(Machine::new(sharing.collect(), program)?);
+            machines.push(Machine::new(sharing.collect(), &target, choice)?);
         }
+
+        // Of a skipped machine, one part may answer and the other not.
+        let is_listed = |other: &Machine| machines.iter().any(|it| it.name == other.name);
+        left_out.retain(|it| it.course != Course::Skipped || !is_listed(it));
         machines.extend(left_out);
-        Ok(Self { machines })
+        Ok(Self {
+            program: target.program().clone(),
+            release,
+            machines,
+        })
     }
 
     pub fn machines_with(&self, course: &Course) -> Vec<&Machine> {
@@ -131,7 +165,8 @@ impl Plan {
     /// Returns the last line of an upgrade that has succeeded.
     pub fn conclusion(&self) -> String {
         let all = self.machines.len();
-        let upgraded = all - self.left_out().count();
+        let skipped = self.machines_with(&Course::Skipped).len();
+        let upgraded = all - skipped - self.left_out().count();
         format!("{upgraded} of {all} machines run the new program.\n")
     }
 
@@ -153,6 +188,14 @@ impl Plan {
     }
 }
 
+/// Adds a silent agent to the `kontiki up` of its name, whose restart may bring it back.
+fn adopt(services: &mut [Service], part: &Part) -> bool {
+    let is_its_own =
+        |it: &&mut Service| it.description.has_both_parts && it.contact().name == part.name;
+    let service = services.iter_mut().find(is_its_own);
+    service.map(|it| it.parts.push(part.clone())).is_some()
+}
+
 /// Adds a part to its service. The server and the agent of `kontiki up` describe the same service.
 fn add_part(services: &mut Vec<Service>, part: Part, description: Description) {
     let known = services.iter_mut().find(|service| {
@@ -170,72 +213,108 @@ fn add_part(services: &mut Vec<Service>, part: Part, description: Description) {
 }
 
 /// Lists a machine that cannot describe itself. Only their name shows that two parts share it.
-fn leave_out(machines: &mut Vec<Machine>, part: Part, exemption: Exemption) {
-    if machines.iter().all(|machine| machine.name != part.name) {
-        machines.push(Machine {
-            name: part.name,
-            course: Course::ByHand(exemption),
-            services: Vec::new(),
-        });
+fn leave_out(machines: &mut Vec<Machine>, part: Part, exemption: Exemption, choice: &Choice) {
+    if machines.iter().any(|machine| machine.name == part.name) {
+        return;
     }
+
+    let course = if choice.includes(&[&part.name]) {
+        Course::ByHand(exemption)
+    } else {
+        Course::Skipped
+    };
+    machines.push(Machine {
+        name: part.name,
+        course,
+        version: None,
+        services: Vec::new(),
+    });
 }
 
 impl Machine {
-    fn new(mut services: Vec<Service>, program: &Digest) -> Result<Self> {
+    fn new(mut services: Vec<Service>, target: &Target, choice: &Choice) -> Result<Self> {
+        let program = target.program();
         let first = services.first().expect("an installation has a service");
         let name = first.contact().name.clone();
+        let version = first.description.version.clone();
 
         let mut trials = services
             .iter()
             .filter_map(|it| it.description.on_trial.as_ref());
         ensure!(
             trials.all(|tried| tried == program),
-            "{name} is in the middle of an upgrade to another program: wait until that has ended"
+            "{name} is in the middle of an upgrade to another program: wait until that has ended, \
+             or restart Kontiki there"
         );
+
+        let parts = services.iter().flat_map(|service| &service.parts);
+        let is_chosen = choice.includes(&parts.map(|it| it.name.as_str()).collect::<Vec<_>>());
 
         // One service that opts out protects the file that it shares with the others.
         let exemption = services.iter().find_map(Service::exemption);
         services.retain(|service| !service.is_done(program));
         let course = match exemption {
             _ if services.is_empty() => Course::Done,
+            // A trial restarts its machine once more, so no other trial may run beside it.
+            _ if services.iter().any(Service::is_on_trial) => Course::Resume,
+            _ if !is_chosen => Course::Skipped,
             Some(exemption) => Course::ByHand(exemption),
-            None if services.iter().any(Service::is_on_trial) => Course::Resume,
-            None => Course::Upgrade,
+            None if services.iter().all(|it| target.is_available_to(it)) => Course::Upgrade,
+            None => Course::ByHand(Exemption::NoCopy),
         };
+
+        let pending = services.first().map(|it| it.description.version.clone());
         Ok(Self {
             name,
             course,
+            version: Some(pending.unwrap_or(version)),
             services,
         })
     }
 
+    /// Returns the parts that have to restart.
+    pub fn parts(&self) -> impl Iterator<Item = &Part> {
+        self.services.iter().flat_map(|service| &service.parts)
+    }
+
     fn turn(&self, leader: Option<&str>) -> Turn {
-        let mut parts = self.services.iter().flat_map(|service| &service.parts);
-        match parts.find(|part| part.role == Role::Server) {
+        match self.parts().find(|part| part.role == Role::Server) {
             Some(server) if Some(server.name.as_str()) == leader => Turn::Leader,
             Some(_) => Turn::Follower,
             None => Turn::Node,
         }
     }
 
-    fn row(&self) -> [String; 3] {
-        let version = self
-            .services
-            .first()
-            .map_or("-", |it| &it.description.version);
+    /// `release` is the one to which the plan leads.
+    fn row(&self, release: Option<&str>) -> [String; 4] {
+        let from = self.version.as_deref();
+        let is_downgrade = from
+            .zip(release)
+            .is_some_and(|(from, to)| Version::parse(to).release < Version::parse(from).release);
+        let step = if is_downgrade { "DOWNGRADE" } else { "upgrade" };
         let failure = self
             .services
             .iter()
             .find_map(|it| it.description.progress.failure.as_ref());
 
         let plan = match (&self.course, failure) {
-            (Course::Upgrade, None) => "upgrade".to_owned(),
-            (Course::Upgrade, Some(why)) => format!("upgrade; the last attempt has failed: {why}"),
+            (Course::Upgrade, None) => step.to_owned(),
+            (Course::Upgrade, Some(why)) => format!("{step}; the last attempt has failed: {why}"),
             (Course::Resume, _) => "resume the upgrade".to_owned(),
             (Course::Done, _) => "nothing: it runs this program".to_owned(),
+            (Course::Skipped, _) => "skip".to_owned(),
             (Course::ByHand(why), _) => format!("leave out: {why}"),
         };
-        [self.name.clone(), version.to_owned(), plan]
+        let to = release.filter(|_| matches!(self.course, Course::Upgrade | Course::Resume));
+        let cell = |version: Option<&str>| version.unwrap_or("-").to_owned();
+        [self.name.clone(), cell(from), cell(to), plan]
+    }
+}
+
+/// A server and a node on different machines may have the same name, so the parts decide.
+impl PartialEq for Machine {
+    fn eq(&self, other: &Self) -> bool {
+        self.parts().eq(other.parts())
     }
 }
 
@@ -282,8 +361,11 @@ pub fn take_next<'a>(waiting: &mut Vec<&'a Machine>, leader: Option<&str>) -> &'
 
 impl fmt::Display for Plan {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rows = self.machines.iter().map(Machine::row);
-        formatter.write_str(&titled_table(["MACHINE", "FROM", "PLAN"], rows))
+        let rows = self
+            .machines
+            .iter()
+            .map(|it| it.row(self.release.as_deref()));
+        formatter.write_str(&titled_table(["MACHINE", "FROM", "TO", "PLAN"], rows))
     }
 }
 
@@ -293,6 +375,8 @@ impl fmt::Display for Exemption {
             Self::OlderRelease => formatter.write_str("it runs release 0.4.0 or earlier"),
             Self::OtherKubelet => formatter.write_str("it runs another kubelet"),
             Self::OtherPackageManager(manager) => write!(formatter, "{manager} owns its program"),
+            Self::Silent => formatter.write_str("it does not answer"),
+            Self::NoCopy => formatter.write_str("it has not kept that program"),
             Self::Stated(reason) => formatter.write_str(reason),
         }
     }

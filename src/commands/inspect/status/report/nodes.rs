@@ -1,6 +1,9 @@
 //! The nodes in a report, and their problems.
 
-use k8s_openapi::api::core::v1::Node;
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Node, NodeCondition};
+use kontiki_node_agent::health;
 use serde::{Deserialize, Serialize};
 
 use super::{Member, Problem, SKEW, warning};
@@ -14,6 +17,12 @@ const PRESSURES: [(&str, &str); 3] = [
     ("MemoryPressure", "memory"),
     ("PIDPressure", "process IDs"),
 ];
+/// Conditions of a Node that say why its pods lack something, although it is ready.
+const FAULTS: [&str; 3] = [
+    health::CONDITION,
+    "NetworkUnavailable",
+    "FirewallBlocksPods",
+];
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -26,6 +35,12 @@ pub struct NodeRow {
     pub pressures: Vec<String>,
     /// `None` for another kubelet than Kontiki's.
     pub release: Option<String>,
+    /// What the node says of the parts on which its pods depend, if any has failed.
+    #[serde(default)]
+    pub faults: Vec<String>,
+    /// Whether the node's agent checks these parts.
+    #[serde(default)]
+    pub checks_parts: bool,
 }
 
 pub(super) fn unready(nodes: &[NodeRow]) -> Option<Problem> {
@@ -54,6 +69,35 @@ pub(super) fn under_pressure(nodes: &[NodeRow]) -> impl Iterator<Item = Problem>
             format!("free {resource} there"),
         ))
     })
+}
+
+/// Returns a problem for each fault, with the nodes that have it.
+pub(super) fn degraded(nodes: &[NodeRow]) -> impl Iterator<Item = Problem> {
+    let mut names_by_fault = BTreeMap::<&str, Vec<&str>>::new();
+    for node in nodes.iter().filter(|node| node.is_ready) {
+        for fault in &node.faults {
+            names_by_fault.entry(fault).or_default().push(&node.name);
+        }
+    }
+
+    names_by_fault.into_iter().filter_map(|(fault, names)| {
+        Some(warning(
+            format!("on {}: {fault}", listed(names.into_iter())?),
+            "read the node agent's log there, and run `kontiki check`; after an upgrade, run \
+             `kontiki upgrade --rollback`",
+        ))
+    })
+}
+
+pub(super) fn unchecked(nodes: &[NodeRow]) -> Option<String> {
+    let silent = nodes
+        .iter()
+        .filter(|node| node.is_ready && node.release.is_some() && !node.checks_parts);
+    let names = listed(silent.map(|node| node.name.as_str()))?;
+    Some(format!(
+        "Not checked: DNS, Ingresses, Services and the container runtime of {names}, whose release \
+         does not report on them."
+    ))
 }
 
 pub(super) fn skew(
@@ -131,6 +175,17 @@ impl NodeRow {
             .and_then(|status| status.node_info.as_ref())
             .map(|info| &info.container_runtime_version);
 
+        // After a downgrade, the older agent leaves this condition as it was.
+        let condition = |name: &str| conditions.iter().find(|it| it.type_ == name);
+        let reported_at = |name| condition(name).map(|it| &it.last_heartbeat_time);
+        let checks_parts =
+            reported_at(health::CONDITION).is_some_and(|time| Some(time) == reported_at("Ready"));
+        let is_fault = |it: &&NodeCondition| {
+            let is_current = checks_parts || it.type_ != health::CONDITION;
+            FAULTS.contains(&it.type_.as_str()) && it.status == "True" && is_current
+        };
+        let faults = conditions.iter().filter(is_fault);
+
         Self {
             name: node.metadata.name.clone().unwrap_or_default(),
             address: addresses
@@ -145,6 +200,10 @@ impl NodeRow {
             release: runtime
                 .and_then(|runtime| runtime.strip_prefix(kontiki_rules::kubelet::AGENT_RUNTIME))
                 .map(str::to_owned),
+            faults: faults
+                .map(|it| it.message.as_ref().unwrap_or(&it.type_).clone())
+                .collect(),
+            checks_parts,
         }
     }
 }

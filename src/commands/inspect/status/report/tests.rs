@@ -83,21 +83,23 @@ fn a_healthy_cluster_has_no_problems() {
         Ok(vec![node("a", "True", "10.0.0")]),
         Severity::Ok,
         &expect![[r#"
-        SERVER  ID  ADDRESS                STATE     LAG  RELEASE  DATABASE
-        a       1   https://10.0.0.1:2380  leader    0    10.0.0   12 MB
-        b       2   https://10.0.0.2:2380  follower  1    10.0.0   12 MB
-        c       3   https://10.0.0.3:2380  follower  2    10.0.0   12 MB
+            SERVER  ID  ADDRESS                STATE     LAG  RELEASE  DATABASE
+            a       1   https://10.0.0.1:2380  leader    0    10.0.0   12 MB
+            b       2   https://10.0.0.2:2380  follower  1    10.0.0   12 MB
+            c       3   https://10.0.0.3:2380  follower  2    10.0.0   12 MB
 
-        NODE  ADDRESS   STATE  RELEASE
-        a     10.0.0.9  Ready  10.0.0
+            NODE  ADDRESS   STATE  RELEASE
+            a     10.0.0.9  Ready  10.0.0
 
-        Servers:              3 of 3 up; the cluster survives 1 more failure
-        Nodes:                1 of 1 ready
-        Last backup:          2027-01-15T06:00:00Z (2 h ago)
-        Certificates expire:  the servers' on 2027-11-11, the CA's on 2035-04-03
+            Servers:              3 of 3 up; the cluster survives 1 more failure
+            Nodes:                1 of 1 ready
+            Last backup:          2027-01-15T06:00:00Z (2 h ago)
+            Certificates expire:  the servers' on 2027-11-11, the CA's on 2035-04-03
 
-        No problems.
-    "#]],
+            Not checked: DNS, Ingresses, Services and the container runtime of a, whose release does not report on them.
+
+            No problems.
+        "#]],
     );
 }
 
@@ -307,6 +309,8 @@ fn each_problem_has_its_remedy() {
             Nodes:                1 of 2 ready
             Last backup:          2027-01-13T08:00:00Z (2 days ago)
             Certificates expire:  the servers' on 2027-01-18, the CA's on 2035-04-03
+
+            Not checked: DNS, Ingresses, Services and the container runtime of b, whose release does not report on them.
 
             WARNING: server c at https://10.0.0.3:2380 does not answer: \u001b[2Jrefused
               Fix: start it; if it is lost, run `kontiki member remove c`

@@ -1,0 +1,115 @@
+//! Releases of which one process is broken or hangs. Each is the real program, to which a preloaded
+//! library gives its flaw.
+
+use std::process::Command;
+
+use super::{Site, assert_says, command, found, programs, refusal};
+use crate::support::machines::Machine;
+use crate::support::{KONTIKI, succeed};
+
+/// As in `flaw.c`.
+const MARK_BYTES: usize = 32;
+
+fn preload_flaws(machine: &mut Machine) {
+    let source = machine.home().join("flaw.c");
+    std::fs::write(&source, include_str!("flaw.c")).unwrap();
+
+    let library = source.with_extension("so");
+    let mut compiler = Command::new("cc");
+    compiler.args(["-shared", "-fPIC", "-o"]);
+    succeed(compiler.args([&library, &source]).arg("-ldl"));
+    machine.preload = Some(library);
+}
+
+/// The upgrade must fail for `reason`, and leave a cluster that is healthy with the old program.
+#[track_caller]
+fn assert_fails_its_trial(flaw: &str, flags: &str, reason: &str) {
+    let mut site = Site::boot(["first"]);
+    preload_flaws(&mut site.machines[0]);
+    let [first] = &site.machines;
+    found(first, "first");
+    let release = site.dir().join("release");
+    programs::rebuild(KONTIKI.as_ref(), &release, &format!("{flaw:>MARK_BYTES$}"));
+
+    let printed = refusal(first, &command(&release, flags));
+
+    assert_says(&printed, reason);
+    assert_says(&printed, "It runs the old program again");
+    programs::assert_runs(first, &[], KONTIKI.as_ref());
+    first.await_status(0, |report| report["nodes"][0]["checksParts"] == true);
+}
+
+#[test]
+fn a_release_fails_whose_server_dies() {
+    assert_fails_its_trial("server dies", "", "the new program has exited");
+}
+
+#[test]
+fn a_release_fails_whose_server_hangs() {
+    assert_fails_its_trial(
+        "server hangs",
+        "--timeout 20s",
+        "server first does not answer",
+    );
+}
+
+#[test]
+fn a_release_fails_whose_agent_dies() {
+    assert_fails_its_trial(
+        "node-agent dies",
+        "--timeout 20s",
+        "node first does not answer",
+    );
+}
+
+#[test]
+fn a_release_fails_whose_agent_hangs() {
+    assert_fails_its_trial(
+        "node-agent hangs",
+        "--timeout 20s",
+        "node first does not answer",
+    );
+}
+
+#[test]
+fn a_release_fails_whose_shim_dies() {
+    assert_fails_its_trial("shim dies", "", "the container runtime has failed");
+}
+
+#[test]
+fn a_release_fails_whose_shim_hangs() {
+    assert_fails_its_trial("shim hangs", "", "a new shim has not answered");
+}
+
+#[test]
+fn a_release_fails_whose_data_plane_dies() {
+    assert_fails_its_trial("data-plane dies", "", "the data plane has failed");
+}
+
+#[test]
+fn a_release_fails_whose_data_plane_hangs() {
+    assert_fails_its_trial(
+        "data-plane hangs",
+        "",
+        "the data plane has failed: it has not answered",
+    );
+}
+
+#[test]
+fn status_names_a_data_plane_that_cannot_start_after_an_upgrade_by_hand() {
+    let mut site = Site::boot(["first"]);
+    preload_flaws(&mut site.machines[0]);
+    let [first] = &site.machines;
+    let release = site.dir().join("release");
+    let mark = format!("{:>MARK_BYTES$}", "data-plane dies");
+    programs::rebuild(KONTIKI.as_ref(), &release, &mark);
+
+    first.install(&release);
+    found(first, "first");
+
+    first.await_status(1, |report| {
+        let problems = report["problems"].to_string();
+        problems.contains("on first: the data plane has failed")
+    });
+    first.kubectl("wait --for condition=AgentDegraded node/first");
+}
