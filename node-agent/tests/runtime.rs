@@ -18,6 +18,8 @@ mod hooks;
 mod limits;
 #[path = "runtime/nested_cgroups.rs"]
 mod nested_cgroups;
+#[path = "runtime/nft.rs"]
+mod nft;
 #[path = "runtime/pids.rs"]
 mod pids;
 #[path = "runtime/pod_rules.rs"]

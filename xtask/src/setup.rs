@@ -329,7 +329,7 @@ const BUSYBOX: Need = Need {
     sign: Sign::Check(probes::has_static_busybox),
 };
 const NFT: Need = Need {
-    what: "nft (drops packets between machines)",
+    what: "nft (reads the rules, and drops packets between machines)",
     package: "nftables",
     sign: Sign::Program("nft"),
 };

@@ -123,7 +123,12 @@ impl NodeNetwork {
             sysctls::forward_ipv6().map_err(RuntimeError::io("cannot enable IPv6 forwarding"))?;
         }
 
-        let created = boundary_rules::create(&self.bridge, networks);
+        // With CNI plugins, nothing later replaces the rules of an earlier release.
+        let created = if self.has_cni {
+            boundary_rules::replace(&self.bridge, &boundary_rules::Boundary::alone(networks))
+        } else {
+            boundary_rules::create(&self.bridge, networks)
+        };
         self.has_boundary_rules
             .store(created.is_ok(), Ordering::Relaxed);
         if let Err(error) = created {

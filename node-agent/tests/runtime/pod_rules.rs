@@ -62,6 +62,7 @@ impl Cluster {
                 cluster.table.update();
                 cluster.rules.replace(&cluster.table.contents()).unwrap();
                 body(cluster);
+                crate::nft::assert_readable(&node.config.bridge);
             };
             tokio::task::spawn_blocking(work).await.unwrap();
         });

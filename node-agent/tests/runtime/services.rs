@@ -39,6 +39,7 @@ impl Cluster {
                 table: Table::default(),
                 rules,
             });
+            crate::nft::assert_readable("br-test");
         });
         thread.join().unwrap();
     }

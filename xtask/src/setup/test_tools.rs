@@ -83,6 +83,7 @@ const USERS: &[(&str, &[&str])] = &[
             "e2e kubernetes::host_network::",
             "e2e kubernetes::network::",
             "e2e operations::",
+            "node-agent/runtime ",
         ],
     ),
     ("openssl", &[REGISTRY]),

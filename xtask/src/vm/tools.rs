@@ -16,7 +16,7 @@ const UNPACKED: [&str; 5] = [
     "libisns0",
 ];
 /// These programs come from those packages, or else from this machine.
-const PROGRAMS: [&str; 9] = [
+const PROGRAMS: [&str; 10] = [
     "apparmor_parser",
     "blkid",
     "fsck",
@@ -26,6 +26,7 @@ const PROGRAMS: [&str; 9] = [
     "iscsid",
     "mke2fs",
     "mkfs.ext4",
+    "nft",
 ];
 /// An iSCSI initiator and target, and a simulated SCSI adapter.
 const MODULES: [&str; 5] = [

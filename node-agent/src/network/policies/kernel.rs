@@ -8,18 +8,22 @@
 //! Services are translated before. So the rules see the pod and port that a connection really goes
 //! to, and the address of the pod that it comes from.
 
+mod numbers;
+
 use std::io;
 
 use kontiki_rules::network::octets;
 
-use super::chains::{Action, Chain, Id, Kind, Match, Name};
+use self::numbers::Numbers;
+use super::chains::{Action, Chain, Kind, Match, Name};
 use super::rules::Direction;
 use super::table::{Changes, Element};
 use crate::network::services::kernel::{commit, port_key, protocol_number};
+use crate::runtime::network::nftables::Field::{Address, Number, Port, Protocol};
 use crate::runtime::network::nftables::Side::{self, Destination, Source};
 use crate::runtime::network::nftables::{
-    ADDRESS, Element as Entry, ElementValue, Expression as E, Hook, ID, PORT, PROTOCOL, Socket,
-    Transaction, Value, Verdict, protocol_and_port,
+    Element as Entry, ElementValue, Expression as E, Hook, Socket, Transaction, Value, Verdict,
+    protocol_and_port,
 };
 use crate::runtime::network::{kernel_families, policies_table_name};
 
@@ -34,6 +38,7 @@ const NAMED_PORTS: &str = "named-ports";
 #[derive(Debug)]
 pub struct PolicyRules {
     table: String,
+    numbers: Numbers,
     socket: Option<Socket>,
 }
 
@@ -43,6 +48,7 @@ impl PolicyRules {
     pub fn new(bridge: &str) -> Self {
         Self {
             table: policies_table_name(bridge),
+            numbers: Numbers::default(),
             socket: None,
         }
     }
@@ -53,28 +59,35 @@ impl PolicyRules {
     /// # Errors
     /// If the kernel lacks a feature, or this process the permission.
     pub fn replace(&mut self, contents: &Changes) -> io::Result<()> {
-        self.write(|transaction| {
+        self.numbers = Numbers::default();
+        self.numbers.acquire(contents);
+        self.write(|transaction, numbers| {
             transaction.delete_table();
             transaction.create_table();
-            transaction.create_set(INGRESS, &[ADDRESS], &Value::Verdict);
-            transaction.create_set(EGRESS, &[ADDRESS], &Value::Verdict);
-            transaction.create_set(ITSELF, &[ADDRESS, ADDRESS], &Value::Nothing);
-            transaction.create_set(MEMBERS, &[ID, ADDRESS], &Value::Nothing);
-            transaction.create_set(NAMED_PORTS, &[ID, ADDRESS, PROTOCOL, PORT], &Value::Nothing);
+            transaction.create_set(INGRESS, &[Address], &Value::Verdict);
+            transaction.create_set(EGRESS, &[Address], &Value::Verdict);
+            transaction.create_set(ITSELF, &[Address, Address], &Value::Nothing);
+            transaction.create_set(MEMBERS, &[Number, Address], &Value::Nothing);
+            transaction.create_set(
+                NAMED_PORTS,
+                &[Number, Address, Protocol, Port],
+                &Value::Nothing,
+            );
 
             // What one of them accepts continues with the other.
             create_hook(transaction, "sent", EGRESS, Source);
             create_hook(transaction, "received", INGRESS, Destination);
-            add(transaction, contents);
+            add(transaction, contents, numbers);
         })
     }
 
     /// # Errors
     /// If another program has changed the table. It has to be replaced then.
     pub fn change(&mut self, changes: &Changes) -> io::Result<()> {
-        self.write(|transaction| {
-            add(transaction, changes);
-        })
+        self.numbers.acquire(changes);
+        let written = self.write(|transaction, numbers| add(transaction, changes, numbers));
+        self.numbers.release(changes);
+        written
     }
 
     /// Deletes the table if there is one.
@@ -82,32 +95,31 @@ impl PolicyRules {
     /// # Errors
     /// If the kernel has no nf_tables, and so no rules either.
     pub fn remove(&mut self) -> io::Result<()> {
-        self.write(|transaction| {
-            transaction.delete_table();
-        })
+        self.numbers = Numbers::default();
+        self.write(|transaction, _| transaction.delete_table())
     }
 
-    fn write(&mut self, fill: impl Fn(&mut Transaction<'_>)) -> io::Result<()> {
+    fn write(&mut self, fill: impl Fn(&mut Transaction<'_>, &Numbers)) -> io::Result<()> {
         kernel_families().into_iter().try_for_each(|family| {
             let mut transaction = Transaction::new(family, &self.table);
-            fill(&mut transaction);
+            fill(&mut transaction, &self.numbers);
             commit(transaction, &mut self.socket)
         })
     }
 }
 
-fn add(transaction: &mut Transaction<'_>, changes: &Changes) {
+fn add(transaction: &mut Transaction<'_>, changes: &Changes, numbers: &Numbers) {
     // Elements refer to chains, so new chains come first and old ones go last.
     changes
         .new_chains
         .iter()
-        .for_each(|chain| create_chain(transaction, chain));
+        .for_each(|chain| create_chain(transaction, chain, numbers));
 
     let family = transaction.family;
     let entries = |all: &[Element]| {
         all.iter()
             .filter(|element| element.family() == family)
-            .map(entry)
+            .map(|element| entry(element, numbers))
             .collect::<Vec<_>>()
     };
     transaction.delete_elements(&entries(&changes.removed));
@@ -174,16 +186,22 @@ fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: Si
     transaction.add_rule(name, &[E::Address(pod, 0), E::Dispatch { map, from: 0 }]);
 }
 
-fn create_chain(transaction: &mut Transaction<'_>, chain: &Chain) {
+fn create_chain(transaction: &mut Transaction<'_>, chain: &Chain, numbers: &Numbers) {
     let name = chain_name(chain.name);
     transaction.create_chain(&name, None);
     chain
         .steps
         .iter()
-        .for_each(|(when, action)| add_step(transaction, &name, *when, *action));
+        .for_each(|(when, action)| add_step(transaction, &name, *when, *action, numbers));
 }
 
-fn add_step(transaction: &mut Transaction<'_>, chain: &str, when: Match, action: Action) {
+fn add_step(
+    transaction: &mut Transaction<'_>,
+    chain: &str,
+    when: Match,
+    action: Action,
+    numbers: &Numbers,
+) {
     let verdict = E::Verdict(match action {
         Action::Accept => Verdict::Accept,
         Action::Drop => Verdict::Drop,
@@ -201,12 +219,9 @@ fn add_step(transaction: &mut Transaction<'_>, chain: &str, when: Match, action:
         Match::PeerWithin(direction, block) => {
             transaction.add_rule(chain, &[E::Within(peer(direction), block), verdict]);
         }
-        Match::PeerIn(direction, Id(id)) => {
-            // The id fills four registers of 32 bits.
-            let key = [
-                E::Constant { to: 0, value: &id },
-                E::Address(peer(direction), 4),
-            ];
+        Match::PeerIn(direction, id) => {
+            let value = numbers.of(id);
+            let key = [E::Number { value, to: 0 }, E::Address(peer(direction), 1)];
             let lookup = E::Lookup {
                 set: MEMBERS,
                 from: 0,
@@ -223,21 +238,29 @@ fn add_step(transaction: &mut Transaction<'_>, chain: &str, when: Match, action:
                 from: 0,
                 value: &protocol[..1],
             };
-            let is_in_range = E::InRange {
-                from: 1,
-                first: &first,
-                last: &last,
+            let is_in_range = if first == last {
+                E::Equal {
+                    from: 1,
+                    value: &first,
+                }
+            } else {
+                E::InRange {
+                    from: 1,
+                    first: &first,
+                    last: &last,
+                }
             };
             transaction.add_rule(
                 chain,
                 &[load_protocol, is_protocol, load_port, is_in_range, verdict],
             );
         }
-        Match::PortIn(Id(id)) => {
-            let [load_protocol, load_port] = protocol_and_port(4 + transaction.width());
+        Match::PortIn(id) => {
+            let value = numbers.of(id);
+            let [load_protocol, load_port] = protocol_and_port(1 + transaction.width());
             let key = [
-                E::Constant { to: 0, value: &id },
-                E::Address(Destination, 4),
+                E::Number { value, to: 0 },
+                E::Address(Destination, 1),
                 load_protocol,
                 load_port,
             ];
@@ -269,7 +292,8 @@ fn map_of(direction: Direction) -> &'static str {
     }
 }
 
-fn entry(element: &Element) -> Entry {
+fn entry(element: &Element, numbers: &Numbers) -> Entry {
+    let number = |id| numbers.of(id).to_ne_bytes();
     let new = |set, key: Vec<u8>| Entry {
         set,
         key,
@@ -289,15 +313,17 @@ fn entry(element: &Element) -> Entry {
             }
         }
         Element::Itself(address) => new(ITSELF, octets(*address).repeat(2)),
-        Element::Member(group, address) => new(MEMBERS, [&group.0[..], &octets(*address)].concat()),
-        Element::Port(port, address, protocol, number) => {
+        Element::Member(group, address) => {
+            new(MEMBERS, [&number(*group)[..], &octets(*address)].concat())
+        }
+        Element::Port(name, address, protocol, port) => {
             let rest = [
                 &octets(*address)[..],
                 &protocol_number(*protocol),
-                &port_key(*number),
+                &port_key(*port),
             ]
             .concat();
-            new(NAMED_PORTS, [&port.0[..], &rest].concat())
+            new(NAMED_PORTS, [&number(*name)[..], &rest].concat())
         }
     }
 }

@@ -3,41 +3,44 @@
 //! Services are data: a map leads from an address, protocol and port to a chain that knows only how
 //! many backends there are. That chain draws a number and finds the backend in a second map. So a
 //! change of a Service adds and removes elements of maps, and no rule. Only the first packet of a
-//! connection comes here; the kernel remembers the result.
+//! connection comes here; the kernel remembers the result. Only session [`affinity`] needs rules
+//! of its own.
 //!
 //! Each agent of a machine has a table of its own, which handles the pods of its bridge.
 //! Connections from the machine itself and from others pass all tables, and the first one that
 //! knows the address wins.
+
+mod affinity;
 
 use std::collections::BTreeSet;
 use std::io;
 
 use kontiki_rules::network::{Family, Network, octets};
 
+use self::affinity::{Affinity, CLIENTS};
 use super::conntrack::{self, HandshakeSweeper, Stale};
 use super::table::{Changes, Element};
 use super::{Backend, Balance, Frontend, Origin, PrefixLengths, Protocol, Target};
 use crate::limits::SERVICE_CHAINS_ADDED_MAX;
 use crate::runtime::network::iptables::HIDE_CLIENT;
+use crate::runtime::network::nftables::Field::{self, Address, Number, Port};
 use crate::runtime::network::nftables::Side::{Destination, Source};
 use crate::runtime::network::nftables::{
-    ADDRESS, Element as Entry, ElementValue, Expression as E, Field, Hook, NUMBER, PORT, PROTOCOL,
-    Socket, Transaction, Value, Verdict, interface, protocol_and_port,
+    Element as Entry, ElementValue, Expression as E, Hook, Socket, Transaction, Value, Verdict,
+    enclosing_network, interface, network_key, protocol_and_port,
 };
 use crate::runtime::network::services_table_name;
 
 const INSIDE: &str = "inside";
 const OUTSIDE: &str = "outside";
 const CHOICES: &str = "choices";
-const MEMBERS: &str = "members";
 const ADDRESSES: &str = "addresses";
 const OWN_PODS: &str = "own-pods";
-const CLIENTS: &str = "clients";
 const SOURCES: &str = "sources";
 const REFUSE: &str = "refuse";
 
-const FRONTEND: [Field; 3] = [ADDRESS, PROTOCOL, PORT];
-const BACKEND: [Field; 2] = [ADDRESS, PORT];
+const FRONTEND: [Field; 3] = [Address, Field::Protocol, Port];
+const BACKEND: [Field; 2] = [Address, Port];
 
 /// Choices for connections from outside have numbers from here on, since their backends may differ.
 const FIRST_OUTSIDE: u32 = 1 << 16;
@@ -54,6 +57,7 @@ pub struct ServiceRules {
     chains: BTreeSet<(Family, Target)>,
     /// How many of them the last replacement has created.
     chains_at_first: usize,
+    affinity: Affinity,
     socket: Option<Socket>,
     handshakes: HandshakeSweeper,
 }
@@ -72,6 +76,7 @@ impl ServiceRules {
             is_open: false,
             chains: BTreeSet::new(),
             chains_at_first: 0,
+            affinity: Affinity::default(),
             socket: None,
             handshakes: HandshakeSweeper::default(),
         }
@@ -92,13 +97,16 @@ impl ServiceRules {
     /// If the kernel lacks a feature, or this process the permission.
     pub fn replace(&mut self, elements: &[Element]) -> io::Result<()> {
         self.chains.clear();
+        self.affinity = Affinity::default();
         for family in &self.families {
             let mut transaction = Transaction::new(*family, &self.table);
             transaction.delete_table();
             transaction.create_table();
             create_sets(&mut transaction);
             create_hooks(&mut transaction, &self.bridge, self.is_open);
-            add(&mut transaction, elements, &mut self.chains);
+            create_chains(&mut transaction, elements, &mut self.chains);
+            self.affinity.change(&mut transaction, &[], elements);
+            transaction.add_elements(&entries(*family, elements));
             commit(transaction, &mut self.socket)?;
         }
 
@@ -119,7 +127,10 @@ impl ServiceRules {
         for family in &self.families {
             let mut transaction = Transaction::new(*family, &self.table);
             transaction.delete_elements(&entries(*family, &changes.removed));
-            add(&mut transaction, &changes.added, &mut self.chains);
+            create_chains(&mut transaction, &changes.added, &mut self.chains);
+            self.affinity
+                .change(&mut transaction, &changes.removed, &changes.added);
+            transaction.add_elements(&entries(*family, &changes.added));
             commit(transaction, &mut self.socket)?;
         }
         self.forget_stale_flows(&changes.removed, &changes.added);
@@ -148,8 +159,9 @@ pub(crate) fn commit(transaction: Transaction<'_>, socket: &mut Option<Socket>) 
     Ok(())
 }
 
-/// Adds the elements of the transaction's family, and the chains that they need.
-fn add(
+/// Creates the shared chains that the elements of the transaction's family need. A chain must exist
+/// before a rule or an element refers to it.
+fn create_chains(
     transaction: &mut Transaction<'_>,
     elements: &[Element],
     chains: &mut BTreeSet<(Family, Target)>,
@@ -164,44 +176,45 @@ fn add(
             continue;
         };
 
-        // A chain must exist before a rule or an element refers to it.
-        if chains.insert((family, Target::Balance(*balance))) {
-            create_chain(transaction, balance);
+        let random = Balance {
+            affinity_s: None,
+            ..*balance
+        };
+        if chains.insert((family, Target::Balance(random))) {
+            create_chain(transaction, &random);
         }
         if let Target::Restricted(_, lengths) = target
+            && balance.affinity_s.is_none()
             && chains.insert((family, *target))
         {
-            create_filter(transaction, balance, *lengths);
+            create_filter(transaction, &chain_name(balance), balance, *lengths);
         }
     }
-    transaction.add_elements(&entries(family, elements));
 }
 
 fn create_sets(transaction: &mut Transaction<'_>) {
-    let choice = [&FRONTEND[..], &[NUMBER]].concat();
-    let member = [&FRONTEND[..], &BACKEND].concat();
-    let client = [&[ADDRESS], &FRONTEND[..]].concat();
+    let choice = [&FRONTEND[..], &[Number]].concat();
+    let source = [&[Address, Address], &FRONTEND[..]].concat();
     transaction.create_set(INSIDE, &FRONTEND, &Value::Verdict);
     transaction.create_set(OUTSIDE, &FRONTEND, &Value::Verdict);
     transaction.create_set(CHOICES, &choice, &Value::Fields(&BACKEND));
-    transaction.create_set(MEMBERS, &member, &Value::Nothing);
-    transaction.create_set(ADDRESSES, &[ADDRESS], &Value::Nothing);
-    transaction.create_set(OWN_PODS, &[ADDRESS, ADDRESS], &Value::Nothing);
-    transaction.create_set(SOURCES, &[&client[..], &[NUMBER]].concat(), &Value::Nothing);
-    transaction.create_set(CLIENTS, &client, &Value::Remembered(&BACKEND));
+    transaction.create_set(ADDRESSES, &[Address], &Value::Nothing);
+    transaction.create_set(OWN_PODS, &[Address, Address], &Value::Nothing);
+    transaction.create_set(SOURCES, &source, &Value::Nothing);
+    transaction.create_set(CLIENTS, &[Address, Number], &Value::Remembered);
 }
 
 /// The key of a frontend. That of a node port is the same for all addresses.
 fn frontend(is_node_port: bool, to: u32, width: u32) -> Vec<E<'static>> {
-    let address = if is_node_port {
-        E::Constant {
-            to,
-            value: &[0; 16][..4 * width as usize],
-        }
-    } else {
-        E::Address(Destination, to)
-    };
-    [&[address][..], &protocol_and_port(to + width)].concat()
+    let mut key = vec![E::Address(Destination, to)];
+    if is_node_port {
+        key.push(E::Prefix {
+            register: to,
+            length: 0,
+        });
+    }
+    key.extend(protocol_and_port(to + width));
+    key
 }
 
 fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str, is_open: bool) {
@@ -354,166 +367,99 @@ fn masquerade(transaction: &mut Transaction<'_>, chain: &str, bridge: &[u8; 16])
     transaction.add_rule(chain, &[&is_marked[..], &[E::Masquerade]].concat());
 }
 
-/// Passes connections to one of a number of backends.
-///
-/// Registers: the client, the frontend, the drawn number, the backend. With IPv6, that takes
-/// all 16.
+/// Passes connections to one of a number of backends, at random.
 fn create_chain(transaction: &mut Transaction<'_>, balance: &Balance) {
     let name = chain_name(balance);
     transaction.create_chain(&name, None);
-    if balance.hides_client {
-        let mark = [
-            E::Meta {
-                key: libc::NFT_META_MARK,
-                to: 0,
-            },
-            // `(mark & !bit) ^ bit` sets the bit and keeps those of other programs.
-            E::Mask {
-                register: 0,
-                mask: !HIDE_CLIENT,
-                flip: HIDE_CLIENT,
-            },
-            E::SetMark { from: 0 },
-        ];
-        transaction.add_rule(&name, &mark);
-    }
+    mark_hidden_client(transaction, &name, balance);
 
     let width = transaction.width();
-    let after_key = 2 * width + 2;
-    let backend = 2 * width + 3;
-    let key = [
-        vec![E::Address(Source, 0)],
-        frontend(balance.is_node_port, width, width),
-    ]
-    .concat();
-
-    if let Some(timeout_s) = balance.affinity_s {
-        // A known client keeps its backend, if that still belongs to the frontend.
-        let last = [
-            E::Lookup {
-                set: CLIENTS,
-                from: 0,
-                to: Some(after_key),
-            },
-            E::Lookup {
-                set: MEMBERS,
-                from: width,
-                to: None,
-            },
-            E::Remember {
-                map: CLIENTS,
-                from: 0,
-                value: after_key,
-                timeout_s,
-            },
-            E::Redirect { from: after_key },
-        ];
-        transaction.add_rule(&name, &[&key[..], &last].concat());
-        // Its backend is gone, and renewing an entry does not change it.
-        transaction.add_rule(
-            &name,
-            &[
-                &key[..],
-                &[E::Forget {
-                    map: CLIENTS,
-                    from: 0,
-                }],
-            ]
-            .concat(),
-        );
-    }
-
-    let first = first_choice(balance.origin);
-    let draw = [
+    let mut rule = frontend(balance.is_node_port, 0, width);
+    rule.extend([
         E::Random {
-            first,
+            first: first_choice(balance.origin),
             count: balance.backends,
-            to: after_key,
+            to: width + 2,
         },
         E::Lookup {
             set: CHOICES,
-            from: width,
-            to: Some(backend),
+            from: 0,
+            to: Some(0),
         },
-    ];
-    let remember = balance.affinity_s.map(|timeout_s| E::Remember {
-        map: CLIENTS,
-        from: 0,
-        value: backend,
-        timeout_s,
-    });
-
-    let rule: Vec<E<'_>> = key
-        .into_iter()
-        .chain(draw)
-        .chain(remember)
-        .chain([E::Redirect { from: backend }])
-        .collect();
+        E::Redirect { from: 0 },
+    ]);
     transaction.add_rule(&name, &rule);
 }
 
-/// Drops clients outside of a frontend's source ranges, with one lookup for each prefix length.
-fn create_filter(transaction: &mut Transaction<'_>, balance: &Balance, lengths: PrefixLengths) {
-    let name = filter_name(balance, lengths);
+/// Adds the rule that has a connection masqueraded, if the backends must not see its client.
+fn mark_hidden_client(transaction: &mut Transaction<'_>, chain: &str, balance: &Balance) {
+    if !balance.hides_client {
+        return;
+    }
+
+    let mark = [
+        E::Meta {
+            key: libc::NFT_META_MARK,
+            to: 0,
+        },
+        // `(mark & !bit) ^ bit` sets the bit and keeps those of other programs.
+        E::Mask {
+            register: 0,
+            mask: !HIDE_CLIENT,
+            flip: HIDE_CLIENT,
+        },
+        E::SetMark { from: 0 },
+    ];
+    transaction.add_rule(chain, &mark);
+}
+
+/// Drops clients outside of a frontend's source ranges, with one lookup for each prefix length. The
+/// others go on to the chain `next`.
+fn create_filter(
+    transaction: &mut Transaction<'_>,
+    next: &str,
+    balance: &Balance,
+    lengths: PrefixLengths,
+) {
+    let name = filter_name(next, lengths);
     let width = transaction.width();
     transaction.create_chain(&name, None);
     for length in lengths.iter() {
-        let number = u32::from(length).to_ne_bytes();
-        let mut rule = vec![
-            E::Address(Source, 0),
-            E::Prefix {
-                register: 0,
-                length,
-            },
-        ];
-        rule.extend(frontend(balance.is_node_port, width, width));
+        let mut rule = enclosing_network(Source, length, width).to_vec();
+        rule.extend(frontend(balance.is_node_port, 2 * width, width));
         rule.extend([
-            E::Constant {
-                to: 2 * width + 2,
-                value: &number,
-            },
             E::Lookup {
                 set: SOURCES,
                 from: 0,
                 to: None,
             },
+            E::Verdict(Verdict::Goto(next.to_owned())),
         ]);
-        rule.push(E::Verdict(Verdict::Goto(chain_name(balance))));
         transaction.add_rule(&name, &rule);
     }
 
     transaction.add_rule(&name, &[E::Verdict(Verdict::Drop)]);
 }
 
-fn filter_name(balance: &Balance, PrefixLengths(bits): PrefixLengths) -> String {
-    format!("{}-from-{bits:x}", chain_name(balance))
+fn filter_name(next: &str, PrefixLengths(bits): PrefixLengths) -> String {
+    format!("{next}-from-{bits:x}")
 }
 
-fn chain_name(balance: &Balance) -> String {
-    let Balance {
-        origin,
-        is_node_port,
-        backends,
-        affinity_s,
-        hides_client,
-    } = balance;
-    let mut name = format!(
-        "{}-{backends}",
-        if *origin == Origin::Inside {
-            INSIDE
-        } else {
-            OUTSIDE
-        }
-    );
+fn origin_name(origin: Origin) -> &'static str {
+    match origin {
+        Origin::Inside => INSIDE,
+        Origin::Outside => OUTSIDE,
+    }
+}
 
-    if *is_node_port {
+/// Names the shared chain that draws a backend, whatever the affinity.
+fn chain_name(balance: &Balance) -> String {
+    let mut name = format!("{}-{}", origin_name(balance.origin), balance.backends);
+    if balance.is_node_port {
         name.push_str("-port");
     }
-    if *hides_client {
+    if balance.hides_client {
         name.push_str("-hidden");
-    }
-    if let Some(affinity_s) = affinity_s {
-        name.push_str(&format!("-sticky-{affinity_s}"));
     }
     name
 }
@@ -530,27 +476,28 @@ fn entries(family: Family, elements: &[Element]) -> Vec<Entry> {
     elements
         .iter()
         .filter(|element| element.family() == family)
-        .map(entry)
+        .filter_map(entry)
         .collect()
 }
 
-fn entry(element: &Element) -> Entry {
+/// Returns `None` for an element that only rules stand for.
+fn entry(element: &Element) -> Option<Entry> {
     let new = |set, key: Vec<u8>, value| Entry { set, key, value };
-    match element {
+    Some(match element {
         Element::Frontend(frontend, target) => {
+            let chain = |balance: &Balance| match balance.affinity_s {
+                Some(_) => affinity::chain_name(frontend),
+                None => chain_name(balance),
+            };
             let verdict = match target {
                 Target::Refuse => Verdict::Goto(REFUSE.to_owned()),
                 Target::Drop => Verdict::Drop,
                 Target::Restricted(balance, lengths) => {
-                    Verdict::Goto(filter_name(balance, *lengths))
+                    Verdict::Goto(filter_name(&chain(balance), *lengths))
                 }
-                Target::Balance(balance) => Verdict::Goto(chain_name(balance)),
+                Target::Balance(balance) => Verdict::Goto(chain(balance)),
             };
-            let map = if frontend.origin == Origin::Inside {
-                INSIDE
-            } else {
-                OUTSIDE
-            };
+            let map = origin_name(frontend.origin);
             new(map, frontend_key(frontend), ElementValue::Verdict(verdict))
         }
         Element::Choice(frontend, index, backend) => {
@@ -558,24 +505,16 @@ fn entry(element: &Element) -> Entry {
             let key = [frontend_key(frontend), number.to_ne_bytes().to_vec()].concat();
             new(CHOICES, key, ElementValue::Bytes(backend_key(backend)))
         }
-        Element::Member(frontend, backend) => new(
-            MEMBERS,
-            [frontend_key(frontend), backend_key(backend)].concat(),
-            ElementValue::Nothing,
-        ),
+        Element::Member(..) => return None,
         Element::Source(frontend, clients) => {
-            let length = u32::from(clients.prefix_length()).to_ne_bytes().to_vec();
-            new(
-                SOURCES,
-                [octets(clients.first()), frontend_key(frontend), length].concat(),
-                ElementValue::Nothing,
-            )
+            let key = [network_key(*clients), frontend_key(frontend)].concat();
+            new(SOURCES, key, ElementValue::Nothing)
         }
         Element::ServiceAddress(address) => new(ADDRESSES, octets(*address), ElementValue::Nothing),
         Element::OwnPod(address) => {
             new(OWN_PODS, octets(*address).repeat(2), ElementValue::Nothing)
         }
-    }
+    })
 }
 
 /// Each field fills whole registers.

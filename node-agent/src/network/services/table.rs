@@ -15,7 +15,7 @@ pub enum Element {
     Frontend(Frontend, Target),
     /// One of the frontend's backends, by which it is chosen.
     Choice(Frontend, u32, Backend),
-    /// By which a client's last backend is known to exist still. The same for all origins.
+    /// A backend of a frontend with session affinity, which has rules for each.
     Member(Frontend, Backend),
     /// An address of a Service, all other ports of which are refused.
     ServiceAddress(IpAddr),
@@ -182,8 +182,7 @@ fn elements(frontend: Frontend, route: &Route) -> Vec<Element> {
         _ => target,
     };
 
-    // The kernel's keys for sources and members have no origin, so both origins must count as one
-    // element.
+    // The kernel's keys for sources have no origin, so both origins must count as one element.
     let of_all = Frontend {
         origin: Origin::Inside,
         ..frontend
@@ -206,7 +205,7 @@ fn elements(frontend: Frontend, route: &Route) -> Vec<Element> {
             route
                 .backends
                 .iter()
-                .map(|backend| Element::Member(of_all, *backend)),
+                .map(|backend| Element::Member(frontend, *backend)),
         );
     }
     out.extend(

@@ -13,13 +13,13 @@ use kontiki_rules::network::{Family, Network, Networks, octets};
 use super::netlink::Tunnel;
 use super::nftables::Side::{Destination, Source};
 use super::nftables::{
-    ADDRESS, Element, ElementValue, Expression as E, Hook, Socket, Transaction, Value, Verdict,
-    interface, protocol_and_port,
+    Element, ElementValue, Expression as E, Field, Hook, Socket, Transaction, Value, Verdict,
+    enclosing_network, interface, network_key, protocol_and_port,
 };
 use super::tunnels::VXLAN_PORT;
 use super::{DNS_ONLY, sysctls, table_name};
 
-/// The ranges of all pods: mask and first address.
+/// The ranges of all pods: first and last address.
 const PODS: &str = "pods";
 /// Machines at the other ends of tunnels.
 const MACHINES: &str = "machines";
@@ -33,15 +33,20 @@ pub(crate) struct Boundary {
     pub(crate) machines: BTreeSet<IpAddr>,
 }
 
+impl Boundary {
+    pub(super) fn alone(own: Networks) -> Self {
+        Self {
+            own,
+            pods: own.iter().collect(),
+            machines: BTreeSet::new(),
+        }
+    }
+}
+
 /// Creates the rules of a node that knows no other. Keeps those of an earlier agent, which may have
 /// known more.
 pub(crate) fn create(bridge: &str, own: Networks) -> io::Result<()> {
-    let boundary = Boundary {
-        own,
-        pods: own.iter().collect(),
-        machines: BTreeSet::new(),
-    };
-    match write(bridge, &boundary, |transaction| {
+    match write(bridge, &Boundary::alone(own), |transaction| {
         transaction.create_new_table()
     }) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
@@ -80,10 +85,10 @@ fn write(
     sysctls::route_localnet(bridge)
 }
 
-fn element(set: &'static str, key: &[IpAddr]) -> Element {
+fn element(set: &'static str, key: Vec<u8>) -> Element {
     Element {
         set,
-        key: key.iter().copied().flat_map(octets).collect(),
+        key,
         value: ElementValue::Nothing,
     }
 }
@@ -139,8 +144,8 @@ fn masquerade(
     let ranges = pods.iter().filter(|range| range.family() == family);
     let keys = ranges
         .clone()
-        .map(|range| element(PODS, &[family.mask(range.prefix_length()), range.first()]));
-    transaction.create_set(PODS, &[ADDRESS, ADDRESS], &Value::Nothing);
+        .map(|range| element(PODS, network_key(*range)));
+    transaction.create_set(PODS, &[Field::Address; 2], &Value::Nothing);
     transaction.add_elements(&keys.collect::<Vec<_>>());
 
     let leaving = Hook {
@@ -155,16 +160,8 @@ fn masquerade(
         .map(|range| range.prefix_length())
         .collect::<BTreeSet<_>>()
     {
-        let range = [
-            E::Constant {
-                to: 0,
-                value: &octets(family.mask(length)),
-            },
-            E::Address(Destination, width),
-            E::Prefix {
-                register: width,
-                length,
-            },
+        let range = enclosing_network(Destination, length, width);
+        let stays = [
             E::Lookup {
                 set: PODS,
                 from: 0,
@@ -172,7 +169,7 @@ fn masquerade(
             },
             E::Verdict(Verdict::Accept),
         ];
-        transaction.add_rule("leaving", &range);
+        transaction.add_rule("leaving", &[&range[..], &stays].concat());
     }
 
     let leaves = [E::Within(Source, own), E::Outside(Destination, own)];
@@ -198,11 +195,11 @@ fn guard_tunnels(
     own: Network,
     machines: &BTreeSet<IpAddr>,
 ) {
-    transaction.create_set(MACHINES, &[ADDRESS], &Value::Nothing);
+    transaction.create_set(MACHINES, &[Field::Address], &Value::Nothing);
     transaction.add_elements(
         &machines
             .iter()
-            .map(|machine| element(MACHINES, &[*machine]))
+            .map(|machine| element(MACHINES, octets(*machine)))
             .collect::<Vec<_>>(),
     );
 

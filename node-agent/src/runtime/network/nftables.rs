@@ -1,13 +1,17 @@
 //! Changes nf_tables by netlink, in transactions: the kernel applies all of one or nothing.
 //!
 //! Rules are written as lists of [`Expression`]. Needs neither `nft` nor a library.
+//!
+//! The kernel accepts more than `nft` can express, and `nft` and firewalld abort on such rules. So a
+//! key has no constants and no results of maps. The tests list all rules, and load them again.
 
 mod expression;
+mod field;
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use kontiki_rules::network::Family;
+use kontiki_rules::network::{Family, Network, octets};
 use rustix::net::netlink::NETFILTER;
 use rustix::net::sockopt::{set_socket_send_buffer_size, set_socket_send_buffer_size_force};
 use rustix::net::{
@@ -16,6 +20,7 @@ use rustix::net::{
 
 pub(crate) use self::expression::{Expression, Side, Verdict, interface};
 use self::expression::{encode_verdict, number};
+pub(crate) use self::field::Field;
 use super::netlink::{self, Encoder, acknowledgement};
 
 // Numbers of attributes and messages, from linux/netfilter/nf_tables.h. `libc` has only those of
@@ -28,6 +33,7 @@ const DELETE_TABLE: i32 = 2;
 const NEW_CHAIN: i32 = 3;
 const DELETE_CHAIN: i32 = 5;
 const NEW_RULE: i32 = 6;
+const DELETE_RULE: i32 = 8;
 const NEW_SET: i32 = 9;
 const NEW_ELEMENT: i32 = 12;
 const DELETE_ELEMENT: i32 = 14;
@@ -42,28 +48,14 @@ pub(crate) struct Hook {
     pub(crate) priority: i32,
 }
 
-/// A type of `nft`, by which it prints the elements of a set: its number and its length in bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Field(u32, u32);
-
-/// An address of the table's family.
-pub(crate) const ADDRESS: Field = Field(7, 4);
-const IPV6_ADDRESS: Field = Field(8, 16);
-/// Names of other things, shown like IPv6 addresses.
-pub(crate) const ID: Field = IPV6_ADDRESS;
-pub(crate) const PROTOCOL: Field = Field(12, 4);
-pub(crate) const PORT: Field = Field(13, 4);
-/// An integer in the machine's byte order.
-pub(crate) const NUMBER: Field = Field(19, 4);
-
 /// What a map has for each key.
 pub(crate) enum Value {
     /// There is no value, as in a set.
     Nothing,
     Verdict,
     Fields(&'static [Field]),
-    /// Rules add the entries, and these expire.
-    Remembered(&'static [Field]),
+    /// There is no value. Rules add the keys, and these expire.
+    Remembered,
 }
 
 /// An element of a set or map.
@@ -183,6 +175,11 @@ impl<'a> Transaction<'a> {
         self.message(DELETE_CHAIN, 0, |chain| chain.string(3, name));
     }
 
+    /// Deletes the rules of a chain.
+    pub(crate) fn flush_chain(&mut self, name: &str) {
+        self.message(DELETE_RULE, 0, |rules| rules.string(2, name));
+    }
+
     pub(crate) fn add_rule(&mut self, chain: &str, expressions: &[Expression<'_>]) {
         let family = self.family;
         // `NFTA_RULE_*`: 2 is the chain, 4 the expressions.
@@ -200,53 +197,37 @@ impl<'a> Transaction<'a> {
         self.sets += 1;
         let id = self.sets;
 
-        let is_ipv6 = self.family == Family::V6;
-        let sized = |field: &Field| {
-            if is_ipv6 && *field == ADDRESS {
-                IPV6_ADDRESS
-            } else {
-                *field
-            }
-        };
-        // nft joins the numbers of types with six bits each.
-        let types = |fields: &[Field]| {
-            fields
-                .iter()
-                .fold(0, |joined, field| joined << 6 | sized(field).0)
-        };
-        let length = |fields: &[Field]| fields.iter().map(|field| sized(field).1).sum();
+        let family = self.family;
 
         // `NFTA_SET_*`: 2 is the name, 3 the flags, 4 and 5 the key's type and length, 6 and 7 the
-        // value's, 9 the size limit, 10 the id within the transaction.
+        // value's, 9 the size limit, 10 the id within the transaction, 13 the user data.
         self.message(NEW_SET, libc::NLM_F_CREATE, |set| {
             set.string(2, name);
-            number(set, 4, types(key));
-            number(set, 5, length(key));
+            number(set, 4, field::datatype(key, family));
+            number(set, 5, field::bytes(key, family));
             number(set, 10, id);
 
-            let flags = match value {
-                Value::Nothing => 0,
+            let (flags, values): (i32, &[Field]) = match value {
+                Value::Nothing => (0, &[]),
                 Value::Verdict => {
                     number(set, 6, libc::NFT_DATA_VERDICT);
-                    libc::NFT_SET_MAP
+                    (libc::NFT_SET_MAP, &[])
                 }
-                Value::Fields(fields) | Value::Remembered(fields) => {
-                    number(set, 6, types(fields));
-                    number(set, 7, length(fields));
-                    let is_dynamic = matches!(value, Value::Remembered(_));
-                    libc::NFT_SET_MAP
-                        | if is_dynamic {
-                            libc::NFT_SET_TIMEOUT | libc::NFT_SET_EVAL
-                        } else {
-                            0
-                        }
+                Value::Fields(fields) => {
+                    number(set, 6, field::datatype(fields, family));
+                    number(set, 7, field::bytes(fields, family));
+                    (libc::NFT_SET_MAP, fields)
+                }
+                Value::Remembered => {
+                    set.nested(9, |limits| {
+                        number(limits, 1, super::super::limits::REMEMBERED_CLIENTS_MAX)
+                    });
+                    (libc::NFT_SET_TIMEOUT | libc::NFT_SET_EVAL, &[])
                 }
             };
             number(set, 3, flags.cast_unsigned());
-            if matches!(value, Value::Remembered(_)) {
-                set.nested(9, |limits| {
-                    number(limits, 1, super::super::limits::REMEMBERED_CLIENTS_MAX)
-                });
+            if let Some(data) = field::user_data(key, values, family) {
+                set.attribute(13, &data);
             }
         });
     }
@@ -376,6 +357,30 @@ fn encode_element(list: &mut Encoder, element: &Element) {
             ElementValue::Bytes(bytes) => out.nested(2, |data| data.attribute(DATA_VALUE, bytes)),
         }
     });
+}
+
+/// Loads the first and the last address of the network of this size that has the packet's address.
+/// Together they name the network in a key, as [`network_key`] does. Takes two addresses' registers.
+pub(crate) fn enclosing_network(side: Side, length: u8, width: u32) -> [Expression<'static>; 4] {
+    [
+        Expression::Address(side, 0),
+        Expression::Prefix {
+            register: 0,
+            length,
+        },
+        Expression::Address(side, width),
+        Expression::LastOfPrefix {
+            register: width,
+            length,
+        },
+    ]
+}
+
+pub(crate) fn network_key(network: Network) -> Vec<u8> {
+    let first = octets(network.first());
+    let mask = octets(network.family().mask(network.prefix_length()));
+    let last = first.iter().zip(mask).map(|(byte, mask)| byte | !mask);
+    first.iter().copied().chain(last).collect()
 }
 
 pub(crate) fn protocol_and_port(to: u32) -> [Expression<'static>; 2] {

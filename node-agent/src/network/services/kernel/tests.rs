@@ -23,7 +23,8 @@ fn keys_have_a_register_for_each_field() {
             address,
             port: 5353,
         },
-    ));
+    ))
+    .unwrap();
     assert_eq!((entry.set, entry.key.len()), (CHOICES, 16));
     assert_eq!(entry.key[12..], (FIRST_OUTSIDE + 1).to_ne_bytes());
 }
@@ -45,5 +46,5 @@ fn chains_are_named_after_what_they_do() {
         hides_client: true,
         ..balance
     };
-    assert_eq!(chain_name(&other), "inside-3-port-hidden-sticky-60");
+    assert_eq!(chain_name(&other), "inside-3-port-hidden");
 }

@@ -7,8 +7,6 @@ use kontiki_rules::network::{Family, Network, octets};
 use super::{DATA_VALUE, DATA_VERDICT, LIST_ELEMENT};
 use crate::runtime::network::netlink::{Encoder, code};
 
-const DYNSET_DELETE: u32 = 2;
-
 /// What becomes of a packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -32,9 +30,15 @@ pub(crate) enum Side {
 #[derive(Debug, Clone)]
 pub(crate) enum Expression<'a> {
     Verdict(Verdict),
+    /// Not for keys, where `nft` reads only [`Self::Number`].
     Constant {
         to: u32,
         value: &'a [u8],
+    },
+    /// A constant that `nft` accepts in a key: a draw among one number.
+    Number {
+        value: u32,
+        to: u32,
     },
     /// A property of the packet: `NFT_META_*`.
     Meta {
@@ -54,6 +58,11 @@ pub(crate) enum Expression<'a> {
     Address(Side, u32),
     /// Clears the bits of an address after the prefix.
     Prefix {
+        register: u32,
+        length: u8,
+    },
+    /// Sets the bits of an address after the prefix.
+    LastOfPrefix {
         register: u32,
         length: u8,
     },
@@ -111,16 +120,12 @@ pub(crate) enum Expression<'a> {
         map: &'a str,
         from: u32,
     },
-    /// Adds to a map with a timeout, or renews an entry.
+    /// Adds a key to a set with a timeout, or renews it. Continues with the next rule if the set is
+    /// full.
     Remember {
-        map: &'a str,
+        set: &'a str,
         from: u32,
-        value: u32,
         timeout_s: u32,
-    },
-    Forget {
-        map: &'a str,
-        from: u32,
     },
     /// From `first` to before `first + count`.
     Random {
@@ -161,6 +166,14 @@ impl Expression<'_> {
                     encode_data(data, 2, value)
                 });
             }
+            Self::Number { value, to } => {
+                let draw = Self::Random {
+                    first: value,
+                    count: 1,
+                    to,
+                };
+                draw.encode(out, family)
+            }
             Self::Meta { key, to } => {
                 numbers(out, "meta", &[(1, register(to)), (2, key.cast_unsigned())])
             }
@@ -184,6 +197,11 @@ impl Expression<'_> {
             }
             Self::Address(side, to) => load_address(out, family, side, to),
             Self::Prefix { register, length } => keep_prefix(out, family, register, length),
+            Self::LastOfPrefix { register, length } => {
+                let mask = octets(family.mask(length));
+                let host_bits: Vec<u8> = mask.iter().map(|byte| !byte).collect();
+                bitwise(out, register, &mask, &host_bits)
+            }
             Self::Within(side, network) => compare_network(out, side, libc::NFT_CMP_EQ, network),
             Self::Outside(side, network) => compare_network(out, side, libc::NFT_CMP_NEQ, network),
             Self::Header { offset, length, to } => {
@@ -216,24 +234,17 @@ impl Expression<'_> {
             Self::Lookup { set, from, to } => look_up(out, set, from, to.map(register)),
             Self::Dispatch { map, from } => look_up(out, map, from, Some(VERDICT_REGISTER)),
             Self::Remember {
-                map,
+                set,
                 from,
-                value,
                 timeout_s,
             } => {
+                let update = libc::NFT_DYNSET_OP_UPDATE.cast_unsigned();
                 let timeout_ms = u64::from(timeout_s) * 1000;
-                change_map(
-                    out,
-                    map,
-                    libc::NFT_DYNSET_OP_UPDATE.cast_unsigned(),
-                    [from, value],
-                    |data| {
-                        data.attribute(6, &timeout_ms.to_be_bytes());
-                    },
-                );
+                expression(out, "dynset", &[(3, update), (4, register(from))], |data| {
+                    data.string(1, set);
+                    data.attribute(6, &timeout_ms.to_be_bytes());
+                });
             }
-            // The kernel wants a value, and ignores it.
-            Self::Forget { map, from } => change_map(out, map, DYNSET_DELETE, [from, from], |_| {}),
             Self::Random { first, count, to } => {
                 let kind = libc::NFT_NG_RANDOM.cast_unsigned();
                 numbers(
@@ -334,24 +345,6 @@ fn look_up(out: &mut Encoder, set: &str, from: u32, to: Option<u32>) {
     let to = to.map(|to| (3, to));
     let attributes: Vec<(u16, u32)> = [(2, register(from))].into_iter().chain(to).collect();
     expression(out, "lookup", &attributes, |data| data.string(1, set));
-}
-
-fn change_map(
-    out: &mut Encoder,
-    map: &str,
-    operation: u32,
-    [key, value]: [u32; 2],
-    rest: impl FnOnce(&mut Encoder),
-) {
-    expression(
-        out,
-        "dynset",
-        &[(3, operation), (4, register(key)), (5, register(value))],
-        |data| {
-            data.string(1, map);
-            rest(data);
-        },
-    );
 }
 
 fn encode_data(out: &mut Encoder, attribute: u16, value: &[u8]) {
