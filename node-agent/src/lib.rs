@@ -28,6 +28,7 @@ pub mod eviction;
 mod extremes;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod go_json;
 pub mod health;
 pub mod image;
 pub mod io;

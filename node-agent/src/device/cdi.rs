@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::Additions;
+use crate::go_json::Document;
 use crate::runtime::plan::{Device, Hook, Mount, MountSource, Propagation};
 use crate::spec::container_path;
 
@@ -186,7 +187,10 @@ impl Registry {
 }
 
 fn read_file(path: &Path) -> std::io::Result<Specification> {
-    kontiki_encodings::yaml::from_slice(&std::fs::read(path)?).map_err(std::io::Error::other)
+    let document = kontiki_encodings::yaml::from_slice::<Document>(&std::fs::read(path)?);
+    Ok(Specification::deserialize(
+        document.map_err(std::io::Error::other)?,
+    )?)
 }
 
 impl Edits {

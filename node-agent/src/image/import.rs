@@ -24,6 +24,7 @@ use super::oci::{Descriptor, Index, Manifest, arch, foreign_platform, parse_conf
 use super::reference::Reference;
 use super::store::{ImageStore, Record, Staging};
 use super::{Access, Image, ImageConfig, Origin};
+use crate::go_json;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
@@ -282,8 +283,8 @@ impl Importer<'_> {
 
     fn docker(&self, root: &Path) -> Result<Vec<Image>, ImportError> {
         let text = self.file(root, "manifest.json")?;
-        let images: Vec<DockerImage> = serde_json::from_slice(&text)
-            .map_err(|e| self.content(&format!("manifest.json: {e}")))?;
+        let images: Vec<DockerImage> =
+            go_json::from_slice(&text).map_err(|e| self.content(&format!("manifest.json: {e}")))?;
         let single = images.len() == 1;
         // Only the layout in a newer archive has digests. It may lack blobs, and is then of no use.
         let listed = self.listed(root).unwrap_or_default();
@@ -341,14 +342,14 @@ impl Importer<'_> {
     fn listed(&self, root: &Path) -> Result<Vec<Listed>, ImportError> {
         let text = self.file(root, "index.json")?;
         let index: Index =
-            serde_json::from_slice(&text).map_err(|e| self.content(&format!("index.json: {e}")))?;
+            go_json::from_slice(&text).map_err(|e| self.content(&format!("index.json: {e}")))?;
 
         let mut listed = Vec::new();
         for descriptor in &index.manifests {
             let Some((manifest_digest, bytes)) = self.manifest(root, descriptor)? else {
                 continue;
             };
-            let manifest = serde_json::from_slice(&bytes)
+            let manifest = go_json::from_slice(&bytes)
                 .map_err(|e| self.content(&format!("{manifest_digest}: {e}")))?;
 
             let annotation = |key: &str| descriptor.annotations.as_ref()?.get(key);
@@ -382,12 +383,12 @@ impl Importer<'_> {
         let digest = descriptor.digest.clone();
         let bytes = self.blob(root, &digest)?;
         let wrong = |error| self.content(&format!("{digest}: {error}"));
-        let document: serde_json::Value = serde_json::from_slice(&bytes).map_err(wrong)?;
-        if document.get("manifests").is_none() {
+        let document: serde_json::Value = go_json::from_slice(&bytes).map_err(wrong)?;
+        if go_json::field(&document, "manifests").is_null() {
             return Ok(Some((digest, bytes)));
         }
 
-        let nested: Index = serde_json::from_slice(&bytes).map_err(wrong)?;
+        let nested: Index = go_json::from_slice(&bytes).map_err(wrong)?;
         match super::platform::Machine::this()
             .choose(nested.manifests)
             .ok()

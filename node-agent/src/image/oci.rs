@@ -15,6 +15,7 @@ use super::ImageConfig;
 use super::digest::Digest;
 use super::limits::CONFIG_TEXT_BYTES_MAX;
 use super::platform::{Machine, Platform};
+use crate::go_json;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Index {
@@ -55,7 +56,7 @@ pub(super) fn arch() -> &'static str {
 
 /// The platform in an image's configuration, if it names one that this machine does not run.
 pub(super) fn foreign_platform(config: &[u8]) -> Option<String> {
-    let platform: Platform = serde_json::from_slice(config).ok()?;
+    let platform: Platform = go_json::from_slice(config).ok()?;
     Machine::this()
         .is_foreign(&platform)
         .then(|| platform.to_string())
@@ -91,7 +92,7 @@ pub(super) struct ParsedConfig {
 }
 
 pub(super) fn parse_config(bytes: &[u8]) -> Result<ParsedConfig, Invalid> {
-    let document: Configuration = serde_json::from_slice(bytes).map_err(invalid)?;
+    let document: Configuration = go_json::from_slice(bytes).map_err(invalid)?;
     let execution = document.config.unwrap_or_default();
     let config = ImageConfig {
         env: execution.env.unwrap_or_default(),
@@ -186,6 +187,19 @@ mod tests {
         assert_eq!(
             check(json!({"Env": ["A=two\nlines"]})).unwrap().env,
             ["A=two\nlines"]
+        );
+    }
+
+    #[test]
+    fn a_configuration_in_lower_case_keeps_its_user() {
+        let json =
+            br#"{"RootFS": {"diff_ids": null}, "Config": {"user": "1234", "EntryPoint": ["a"]}}"#;
+
+        let config = parse_config(json).unwrap().config;
+
+        assert_eq!(
+            (config.user, config.entrypoint),
+            ("1234".to_owned(), vec!["a".to_owned()])
         );
     }
 }

@@ -16,6 +16,7 @@ use super::pull::blocking;
 use super::reference::Reference;
 use super::registry::{ManifestBytes, Session};
 use super::store::{ImageStore, Record};
+use crate::go_json;
 
 pub(super) struct Resolved {
     /// The digest of the first document, which users see and pin.
@@ -107,5 +108,5 @@ async fn stored(
 
 fn parse_json<T: serde::de::DeserializeOwned>(manifest: &ManifestBytes) -> Result<T, PullError> {
     let what = |error| PullError::Failed(format!("manifest {}: {error}", manifest.digest));
-    serde_json::from_slice(&manifest.bytes).map_err(what)
+    go_json::from_slice(&manifest.bytes).map_err(what)
 }

@@ -15,6 +15,7 @@ use super::oci::{Descriptor, Index, Manifest};
 use super::reference::{Reference, normalize_registry};
 use super::registry::Session;
 use super::{PullError, digest};
+use crate::go_json;
 
 /// The DER that precedes the point in every P-256 public key.
 const P256: &[u8] =
@@ -110,7 +111,7 @@ async fn signature_layers(session: &Session, image: &str) -> Result<Vec<Descript
         // A registry without the referrers API has the index under a tag.
         None => found(session.manifest(&tag).await)?.map(|index| index.bytes),
     };
-    let referrers = referrers.and_then(|bytes| serde_json::from_slice::<Index>(&bytes).ok());
+    let referrers = referrers.and_then(|bytes| go_json::from_slice::<Index>(&bytes).ok());
 
     let mut versions = vec![format!("{tag}.sig")];
     versions.extend(
@@ -125,7 +126,7 @@ async fn signature_layers(session: &Session, image: &str) -> Result<Vec<Descript
     for version in versions {
         let manifest = found(session.manifest(&version).await)?;
         let manifest =
-            manifest.and_then(|manifest| serde_json::from_slice::<Manifest>(&manifest.bytes).ok());
+            manifest.and_then(|manifest| go_json::from_slice::<Manifest>(&manifest.bytes).ok());
         let all = manifest.into_iter().flat_map(|manifest| manifest.layers);
         layers.extend(
             all.filter(|layer| layer.size <= SIGNATURE_BYTES_MAX)
@@ -166,7 +167,7 @@ fn bundle(bytes: &[u8], image: &str) -> Option<Signed> {
     let signature = STANDARD
         .decode(envelope["signatures"][0]["sig"].as_str()?)
         .ok()?;
-    let statement: Value = serde_json::from_slice(&payload).ok()?;
+    let statement: Value = go_json::from_slice(&payload).ok()?;
 
     // Other statements, such as the report of a scanner, do not approve the image.
     let vouches = statement["predicateType"] == "https://sigstore.dev/cosign/sign/v1"

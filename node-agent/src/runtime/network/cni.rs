@@ -26,6 +26,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::POD_INTERFACE;
+use crate::go_json::field;
 use crate::io::blocking_at;
 use crate::runtime::limits::CNI_TIMEOUT;
 use crate::runtime::plan::{BANDWIDTH_ANNOTATIONS, SandboxPlan};
@@ -220,13 +221,13 @@ fn plugins(configuration: &Value, offered: &[(&str, Value)]) -> Vec<Value> {
         .unwrap_or_else(|| vec![configuration.clone()]);
     plugins.retain(Value::is_object);
     for plugin in &mut plugins {
-        for field in ["name", "cniVersion"] {
-            plugin[field] = configuration[field].clone();
+        for key in ["name", "cniVersion"] {
+            plugin[key] = configuration[key].clone();
         }
 
         let wanted = offered
             .iter()
-            .filter(|(name, _)| plugin["capabilities"][name] == true);
+            .filter(|(name, _)| field(plugin, "capabilities")[name] == true);
         let wanted: serde_json::Map<_, _> = wanted
             .map(|(name, value)| ((*name).to_owned(), value.clone()))
             .collect();
@@ -272,7 +273,7 @@ impl Attachment {
     async fn call(&self, operation: &str, plugin: &Value, namespace: &Path) -> io::Result<Vec<u8>> {
         let program = self
             .bin_dir
-            .join(plugin["type"].as_str().unwrap_or_default());
+            .join(field(plugin, "type").as_str().unwrap_or_default());
         let failed =
             |why: &dyn std::fmt::Display| io::Error::other(format!("{}: {why}", program.display()));
 
@@ -315,9 +316,16 @@ impl Attachment {
         }
         // CNI plugins report errors as JSON on stdout.
         let error: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-        Err(error["msg"]
-            .as_str()
-            .map_or_else(|| failed(&output.status), |message| failed(&message)))
+        let parts = ["msg", "details"].map(|name| field(&error, name).as_str());
+        let parts: Vec<_> = parts
+            .into_iter()
+            .flatten()
+            .filter(|it| !it.is_empty())
+            .collect();
+        if parts.is_empty() {
+            return Err(failed(&output.status));
+        }
+        Err(failed(&parts.join("; ")))
     }
 }
 

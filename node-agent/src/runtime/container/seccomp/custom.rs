@@ -68,7 +68,7 @@ struct Condition {
 }
 
 pub(super) fn compile(json: &str) -> Result<Vec<sock_filter>, ProfileError> {
-    let profile: Profile = serde_json::from_str(json)?;
+    let profile: Profile = crate::go_json::from_slice(json.as_bytes())?;
     if let Some(flag) = profile
         .flags
         .iter()
