@@ -205,7 +205,7 @@ impl PullingStore {
         let mut left = attempts.into_iter();
         loop {
             let (credential, access) = left.next().unwrap_or((None, Access::Everyone));
-            let session = self.registry.session(source, credential)?;
+            let session = self.registry.session(source, reference, credential)?;
             match resolve(&session, &self.store, reference).await {
                 Ok(resolved) => return Ok((Arc::new(session), access, resolved)),
                 Err(PullError::Refused(_)) if left.len() > 0 => {}

@@ -59,6 +59,8 @@ pub(crate) struct Session {
     home: Endpoint,
     /// The URL of the repository.
     base: String,
+    /// This is the end of each URL, if it is not empty.
+    query: String,
     credential: Option<Credential>,
     authorizations: Mutex<HashMap<Endpoint, String>>,
 }
@@ -89,9 +91,11 @@ impl Registry {
         }
     }
 
+    /// `original` is the image that was asked for, of which `image` may be a mirror's copy.
     pub(crate) fn session(
         &self,
         image: &Reference,
+        original: &Reference,
         credential: Option<&Credential>,
     ) -> Result<Session, PullError> {
         let base = format!(
@@ -103,7 +107,11 @@ impl Registry {
         let home =
             Endpoint::of(&parse(&base)?).expect("invariant: the URL has a scheme and a host");
         let credential = credential.cloned();
+        // As with containerd: a mirror of several registries cannot tell otherwise which is meant.
+        let is_mirror = image.registry != original.registry;
+        let query = is_mirror.then(|| format!("?ns={}", original.registry.replace(':', "%3A")));
         Ok(Session {
+            query: query.unwrap_or_default(),
             registry: self.clone(),
             home,
             base,
@@ -189,7 +197,7 @@ impl Session {
         path: &str,
         template: RequestTemplate,
     ) -> Result<Response<Incoming>, PullError> {
-        let text = format!("{}/{path}", self.base);
+        let text = format!("{}/{path}{}", self.base, self.query);
         let url = parse(&text)?;
         let key = (template.method.clone(), text, self.credential.clone());
         self.registry.throttled.lock().check(&key, Instant::now())?;
