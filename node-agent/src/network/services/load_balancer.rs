@@ -9,6 +9,8 @@ use kontiki_rules::network::{Family, Network};
 
 use super::objects::Entry;
 
+const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+
 /// The addresses of the load balancer that packets still have when they reach a node.
 pub(crate) fn addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
     let points = service
@@ -49,14 +51,27 @@ fn announcement(service: &Service) -> Option<&str> {
 
 /// The clients that may connect to the load balancer's addresses of a family; `None` for all.
 pub(crate) fn sources(service: &Service, family: Family) -> Option<BTreeSet<Network>> {
-    let ranges = service
+    let ranges = source_ranges(service);
+    let networks = ranges
+        .iter()
+        .filter_map(|range| Network::parse(range.trim()));
+    let networks = networks.filter(|network| network.family() == family);
+    (!ranges.is_empty()).then(|| networks.collect())
+}
+
+/// As in Kubernetes, the annotation counts only if the field is empty.
+pub(crate) fn source_ranges(service: &Service) -> Vec<&str> {
+    let field = service
         .spec
-        .as_ref()?
-        .load_balancer_source_ranges
-        .as_ref()
-        .filter(|ranges| !ranges.is_empty())?;
-    let ranges = ranges.iter().filter_map(|range| Network::parse(range));
-    Some(ranges.filter(|range| range.family() == family).collect())
+        .iter()
+        .flat_map(|spec| &spec.load_balancer_source_ranges);
+    let field: Vec<&str> = field.flatten().map(String::as_str).collect();
+
+    let annotations = service.metadata.annotations.as_ref();
+    match annotations.and_then(|all| all.get(SOURCE_RANGES_ANNOTATION)) {
+        Some(list) if field.is_empty() && !list.trim().is_empty() => list.split(',').collect(),
+        Some(_) | None => field,
+    }
 }
 
 /// The `healthCheckNodePort`, and the number of ready endpoints on the node.
@@ -89,4 +104,38 @@ pub(crate) fn health(entry: &Entry, node: &str) -> Option<(u16, usize)> {
         u16::try_from(port).ok()?,
         count(Family::V4).max(count(Family::V6)),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_annotation_restricts_the_sources_unless_the_field_does() {
+        let allowed = |field: &[&str], annotation: &str| {
+            let service = json!({
+                "metadata": {"annotations": {SOURCE_RANGES_ANNOTATION: annotation}},
+                "spec": {"loadBalancerSourceRanges": field},
+            });
+            let networks = sources(&serde_json::from_value(service).unwrap(), Family::V4)?;
+            Some(
+                networks
+                    .iter()
+                    .map(Network::to_string)
+                    .collect::<Vec<_>>()
+                    .join(" "),
+            )
+        };
+
+        let both = allowed(&[], " 10.0.0.0/8, 192.0.2.0/24 ");
+        assert_eq!(both.unwrap(), "10.0.0.0/8 192.0.2.0/24");
+        assert_eq!(
+            allowed(&["10.1.0.0/16"], "0.0.0.0/0").unwrap(),
+            "10.1.0.0/16"
+        );
+        assert_eq!(allowed(&[], "mistyped").unwrap(), "");
+        assert_eq!(allowed(&[], " "), None);
+    }
 }

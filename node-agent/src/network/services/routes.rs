@@ -298,10 +298,7 @@ fn external_addresses(
         return Vec::new();
     }
 
-    let ranges = spec
-        .load_balancer_source_ranges
-        .as_ref()
-        .map_or(0, Vec::len);
+    let ranges = load_balancer::source_ranges(service).len();
     let is_closed = ports * balanced.len() * ranges > SERVICE_SOURCES_MAX;
     if is_closed {
         let limit = format!("ports times source ranges exceed {SERVICE_SOURCES_MAX}");
