@@ -34,8 +34,8 @@ impl DataPlane {
     /// Serves until another data plane has taken over, and the last connection has ended.
     pub fn run(self) -> io::Result<()> {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        // The runtime has a thread for each core.
         let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
             .enable_all()
             .build()?;
 

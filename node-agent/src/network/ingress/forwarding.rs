@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use http::header::{
-    CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE,
-    PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue,
+    PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
 };
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -166,6 +166,8 @@ pub(crate) fn identify(headers: &mut HeaderMap, random: u128) {
 }
 
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    fix_content_length(headers);
+
     let named: Vec<HeaderName> = tokens(headers, &CONNECTION)
         .filter_map(|token| token.parse().ok())
         .collect();
@@ -173,6 +175,19 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
         .iter()
         .chain(&HOP_BY_HOP)
         .for_each(|name| drop(headers.remove(name)));
+}
+
+/// The next hop frames the body by `Content-Length`, so that must be how this hop has framed it
+/// (RFC 9112, section 6.3). hyper has refused lengths that differ, but keeps repetitions.
+fn fix_content_length(headers: &mut HeaderMap) {
+    let first = tokens(headers, &CONTENT_LENGTH).next();
+    let first = first.and_then(|length| HeaderValue::from_str(length).ok());
+    match first {
+        Some(length) if !headers.contains_key(TRANSFER_ENCODING) => {
+            headers.insert(CONTENT_LENGTH, length)
+        }
+        Some(_) | None => headers.remove(CONTENT_LENGTH),
+    };
 }
 
 /// Whether a header says where a request comes from. Many programs cannot tell `_` from `-` in
@@ -384,5 +399,28 @@ mod tests {
             let request = request.header(UPGRADE, offer.as_bytes()).body(()).unwrap();
             assert_eq!(upgrade(request.headers()), None);
         }
+    }
+
+    #[test]
+    fn a_length_is_passed_on_once_and_only_if_it_has_framed_the_body() {
+        let passed = |given: &[(HeaderName, &'static str)]| {
+            let pair = |(name, value): &(HeaderName, &'static str)| {
+                (name.clone(), HeaderValue::from_static(value))
+            };
+            let mut headers: HeaderMap = given.iter().map(pair).collect();
+            remove_hop_by_hop(&mut headers);
+            format!("{headers:?}")
+        };
+        let five = r#"{"content-length": "5"}"#;
+
+        assert_eq!(
+            passed(&[(CONTENT_LENGTH, "5"), (TRANSFER_ENCODING, "chunked")]),
+            "{}"
+        );
+        assert_eq!(
+            passed(&[(CONTENT_LENGTH, "5"), (CONTENT_LENGTH, "5")]),
+            five
+        );
+        assert_eq!(passed(&[(CONTENT_LENGTH, "5, 5")]), five);
     }
 }

@@ -232,6 +232,10 @@ pub(super) fn pass_back(mut response: Response<Incoming>) -> Response<Body> {
     *response.version_mut() = Version::default();
     let protocol = response.headers().get(UPGRADE).cloned();
     forwarding::remove_hop_by_hop(response.headers_mut());
+    if response.status() == StatusCode::NO_CONTENT {
+        // Clients of HTTP/2 reject a length without its body.
+        response.headers_mut().remove(http::header::CONTENT_LENGTH);
+    }
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let headers = response.headers_mut();
         let protocol = protocol.unwrap_or(HeaderValue::from_static(""));
