@@ -154,9 +154,18 @@ async fn probe(device: &Path) -> Result<Option<String>, InTreeError> {
         tags => tags?,
     };
 
+    Ok(contents(&tags).map(str::to_owned))
+}
+
+/// Reads the output of `blkid`. On a partition, that also describes its entry in the disk's table.
+fn contents(tags: &str) -> Option<&str> {
     let tag = |name| tags.lines().find_map(|line| line.strip_prefix(name));
+    let is_about_place =
+        |line: &str| line.starts_with("DEVNAME=") || line.starts_with("PART_ENTRY_");
+
     let found = tag("PTTYPE=").map(|_| "a partition table").or(tag("TYPE="));
-    Ok(Some(found.unwrap_or("unknown data").to_owned()))
+    let is_blank = tags.lines().all(is_about_place);
+    (!is_blank).then(|| found.unwrap_or("unknown data"))
 }
 
 /// As with a kubelet, a node without `fsck` mounts the disk unchecked.
@@ -176,5 +185,19 @@ async fn repair(device: &Path) -> Result<(), InTreeError> {
             Err(InTreeError::Damaged(device.to_owned(), error))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_is_blank_if_blkid_knows_only_its_entry() {
+        let entry = "DEVNAME=/dev/sdb1\nPART_ENTRY_SCHEME=gpt\nPART_ENTRY_TYPE=0x83\n";
+
+        assert_eq!(contents(entry), None);
+        assert_eq!(contents(&format!("{entry}TYPE=xfs\n")), Some("xfs"));
+        assert_eq!(contents(&format!("{entry}UUID=1\n")), Some("unknown data"));
     }
 }
