@@ -101,6 +101,7 @@ pub fn run(
 
         let runtime = open_runtime(&config).await?;
         runtime.limit_pids_of_pods(reporter::pids_of_pods(&config))?;
+        runtime.weigh_pods(reporter::allocatable(&config).cpu_milli.unsigned_abs());
         for warning in runtime.warnings() {
             tracing::warn!(warning, "this machine limits the runtime");
         }

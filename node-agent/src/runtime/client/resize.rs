@@ -37,6 +37,26 @@ impl Runtime {
         Ok(())
     }
 
+    /// Gives all pods together the CPU weight of their cores, as a kubelet does. With the kernel's
+    /// default, they would weigh as much as one service of the machine.
+    pub(crate) fn weigh_pods(&self, cpu_milli: u64) {
+        let parent = &self.inner.config.cgroup_parent;
+        let limits = CgroupLimits {
+            cpu_shares: Some(CgroupLimits::shares_from_milli_cpu(cpu_milli)),
+            ..CgroupLimits::default()
+        };
+
+        // The parent competes with the machine's services, and its child with the shims.
+        for path in [parent, &cgroup::class_path(parent, QosClass::Guaranteed)] {
+            let created = self.inner.driver.create(path, &limits);
+            self.inner.warn(created.unwrap_or_else(|error| {
+                vec![format!(
+                    "cgroups: cannot set the CPU weight of all pods: {error}"
+                )]
+            }));
+        }
+    }
+
     /// Limits the processes of all pods together. `None` lifts the limit that a previous agent may
     /// have set.
     pub fn limit_pids_of_pods(&self, pids: Option<u64>) -> Result<(), RuntimeError> {
