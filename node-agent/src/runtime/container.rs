@@ -30,9 +30,8 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use kontiki_rules::errno::errno_text;
-use rustix::fs::Mode;
 use rustix::pipe::{PipeFlags, pipe_with};
-use rustix::process::{WaitId, WaitIdOptions, umask};
+use rustix::process::{WaitId, WaitIdOptions};
 use rustix::thread::{
     LinkNameSpaceType, ThreadNameSpaceType, move_into_link_name_space, move_into_thread_name_spaces,
 };
@@ -92,11 +91,8 @@ pub(super) fn launch(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Laun
         ..
     } = *launch;
 
-    // All users of the container may read its limits.
-    let mask = umask(Mode::from_raw_mode(0o022));
-    let created = driver.create_container(cgroup, &plan.limits);
-    umask(mask);
-    let mut warnings = created
+    let mut warnings = driver
+        .create_container(cgroup, &plan.limits)
         .map_err(|error| StartError::io(Stage::Cgroup, "cannot create the cgroup", &error))?;
     warnings.extend(super::cgroup::limit_huge_pages(
         driver,

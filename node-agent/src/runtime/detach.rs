@@ -17,7 +17,8 @@ pub(super) fn take_agent(name: &CStr) -> io::Result<OwnedFd> {
     let null = rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
     rustix::stdio::dup2_stdin(null)?;
 
-    rustix::process::umask(Mode::from_raw_mode(0o077));
+    // Hooks and OCI runtimes inherit the usual mask. Private files are in private directories.
+    rustix::process::umask(Mode::from_raw_mode(0o022));
     let _ = rustix::thread::set_name(name);
     Ok(agent)
 }

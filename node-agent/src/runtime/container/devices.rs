@@ -263,7 +263,6 @@ fn copy_from_node(dev: BorrowedFd<'_>, has_own_users: bool) -> io::Result<()> {
             .parent()
             .and_then(Target::parse)
         {
-            // The shim's umask would close new directories to the container's users.
             paths::make_directory_like(dev, &parent)?;
         }
         make_node(dev, relative, &device)?;

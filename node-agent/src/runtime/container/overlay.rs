@@ -104,7 +104,7 @@ fn writable(
     let work = scratch.join("work");
     std::fs::create_dir_all(&work)?;
     std::fs::create_dir_all(&upper)?;
-    // As with containerd, whatever the layers say. The shim's umask would make it 0700.
+    // As with containerd, whatever the layers say.
     std::fs::set_permissions(&upper, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
     if let Some(users) = users {
         std::os::unix::fs::chown(&upper, users.on_node(0), users.on_node(0))?;

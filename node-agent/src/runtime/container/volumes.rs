@@ -127,8 +127,6 @@ fn make_nested_mount_points(plan: &ContainerPlan, prepared: &[PreparedMount]) {
         .filter_map(|mount| Some((Target::parse(&mount.destination)?, mount)))
         .collect();
 
-    // The shim's own umask would close new directories to the container's users.
-    let mask = rustix::process::umask(Mode::from_raw_mode(0o022));
     for inner in prepared {
         let enclosing = outers
             .iter()
@@ -141,7 +139,6 @@ fn make_nested_mount_points(plan: &ContainerPlan, prepared: &[PreparedMount]) {
             let _ = inner.make_mount_point(volume.as_fd(), &path);
         }
     }
-    rustix::process::umask(mask);
 }
 
 /// Opens what is mounted of a volume of API objects, which is known by its link [`DATA_LINK`].
