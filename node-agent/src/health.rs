@@ -87,15 +87,11 @@ impl Health {
         }
     }
 
-    /// Keeps the first cause, so that a part that retries does not rewrite the Node each time.
+    /// Each new cause rewrites the Node, so a part that retries must repeat its words.
     pub(crate) fn fails(&self, part: Part, cause: impl fmt::Display) {
-        self.0.send_if_modified(|troubles| {
-            let is_new = !matches!(troubles.get(&part), Some(Trouble::Failed(_)));
-            if is_new {
-                troubles.insert(part, Trouble::Failed(cause.to_string()));
-            }
-            is_new
-        });
+        let failed = Trouble::Failed(cause.to_string());
+        self.0
+            .send_if_modified(|troubles| troubles.insert(part, failed.clone()) != Some(failed));
     }
 
     /// Runs one step of a part's work, and records its outcome or that it hangs.
@@ -134,8 +130,10 @@ impl Health {
         unless_hung(timeout, std::future::pending::<()>()).await;
 
         let troubles = self.0.borrow().clone();
-        for part in troubles.into_keys() {
-            self.fails(part, format!("no start within {timeout:?}"));
+        for (part, trouble) in troubles {
+            if trouble == Trouble::Starting {
+                self.fails(part, format!("no start within {timeout:?}"));
+            }
         }
     }
 
@@ -234,15 +232,17 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_failure_keeps_its_first_cause_and_wakes_nobody() {
+    fn only_a_new_cause_wakes_the_reporter() {
         let health = started();
         health.fails(Part::Dns, "first");
         let changes = health.subscribe();
 
-        health.fails(Part::Dns, "second");
-
+        health.fails(Part::Dns, "first");
         assert!(!changes.has_changed().unwrap());
-        let failed = "cluster DNS has failed: first";
+
+        health.fails(Part::Dns, "second");
+        assert!(changes.has_changed().unwrap());
+        let failed = "cluster DNS has failed: second";
         assert_eq!(health.state(), State::Failed(failed.to_owned()));
     }
 }

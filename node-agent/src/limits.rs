@@ -246,7 +246,9 @@ pub(crate) const DATA_PLANE_REOPEN_DELAY: Duration = Duration::from_secs(10);
 pub(crate) const DATA_PLANE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A data plane knows at most this many other nodes.
 pub(crate) const DATA_PLANE_PEERS_MAX: usize = 8;
-/// A data plane that fails twice within this time is reported.
+/// An agent whose data plane has not taken over in this time has the previous one refuse clients.
+pub(crate) const DATA_PLANE_STALE_AFTER: Duration = Duration::from_secs(30);
+/// A data plane that fails twice within this time is reported, until it has run for as long.
 pub(crate) const DATA_PLANE_FAILURE_MEMORY: Duration = Duration::from_secs(60);
 /// How often a data plane without an agent checks whether it has been replaced.
 pub(crate) const DATA_PLANE_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! What a node does when one of its processes hangs, or its agent is away for long.
 
-use std::io::ErrorKind;
+use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -9,17 +9,23 @@ use crate::support::images::busybox_image;
 use crate::support::machines::{KUBECONFIG, Machine, Network};
 use crate::support::{poll, wait_for};
 
-const INGRESS: &str = "create ingress web --rule 'web.example/*=web:80'";
+pub(super) const INGRESS: &str = "create ingress web --rule 'web.example/*=web:80'";
 /// Longer than the Lease of a killed agent, and the data plane's delay after it.
 const QUIET_TIME: Duration = Duration::from_secs(8);
 
+/// Whether the Ingress port refuses or resets a connection, instead of answering.
 fn is_refused(machine: &Machine) -> bool {
-    let connected = TcpStream::connect((machine.address.as_str(), 80));
-    connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    let ask = || {
+        let mut stream = TcpStream::connect((machine.address.as_str(), 80))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+        stream.read_exact(&mut [0])
+    };
+    ask().is_err()
 }
 
 #[track_caller]
-fn await_refusal(machine: &Machine, is_wanted: bool) {
+pub(super) fn await_refusal(machine: &Machine, is_wanted: bool) {
     wait_for("the Ingress port to change", TIMEOUT, || {
         (is_refused(machine) == is_wanted).then_some(())
     });
@@ -55,16 +61,27 @@ fn a_node_without_its_agent_refuses_clients_only_while_others_can_serve_them() {
     node.signal("agent", "CONT");
     await_refusal(&node, false);
 
+    // Neither of two agents that hang can replace the other.
+    server.await_status(0, |_| true);
+    for signal in ["STOP", "CONT"] {
+        node.signal("agent", signal);
+        server.signal("agent", signal);
+        assert_stays_open(&node);
+    }
+
     node.kill("agent");
     await_refusal(&node, true);
 
-    // Without a server, the routes do not grow older.
+    // Without a server, the routes do not grow older. A new agent cannot take over then.
     server.stop("server");
+    node.spawn_agent("kontiki node-agent");
     await_refusal(&node, false);
+    assert_stays_open(&node);
+
+    node.signal("agent", "STOP");
     server.spawn("server", "kontiki server");
     await_refusal(&node, true);
-
-    node.spawn_agent("kontiki node-agent");
+    node.signal("agent", "CONT");
     await_refusal(&node, false);
     assert!(!is_refused(&server));
 }
@@ -105,6 +122,17 @@ fn a_data_plane_and_a_zygote_that_hang_are_replaced_and_a_shim_is_reported() {
 
     let fault = "a pod's shim has failed: it does not answer for default/old: delete that pod";
     machine.await_status(1, |report| report["nodes"][0]["faults"][0] == fault);
-    machine.succeed(&format!("kill -CONT {shim}"));
+
+    // A new agent takes the pod over as it is.
+    let sleeps = machine.succeed("busybox pidof sleep");
+    machine.stop("up");
+    machine.spawn_up("kontiki up");
+    wait_for("the new agent to find the shim", TIMEOUT, || {
+        machine.logged("up").contains("a shim hangs").then_some(())
+    });
+    machine.await_status(1, |report| report["nodes"][0]["faults"][0] == fault);
+    assert_eq!(machine.succeed("busybox pidof sleep"), sleeps);
+
+    machine.kubectl("delete pod old --grace-period 1 --timeout 90s");
     machine.await_status(0, |_| true);
 }

@@ -34,7 +34,7 @@ pub(crate) enum Group {
     Certificates,
     /// The Secrets with the users and passwords of Ingresses.
     Passwords,
-    /// One list without a name: the agents' ports of some other nodes that are ready.
+    /// One list without a name: the agents' ports of some other nodes that are healthy.
     Peers,
 }
 
@@ -159,6 +159,10 @@ impl Desired {
             state.objects.insert(group, new);
         }
         self.changed.notify_one();
+    }
+
+    pub(crate) fn has_peers(&self) -> bool {
+        !self.state.lock().peers.is_empty()
     }
 
     /// Sets [`Group::Peers`].

@@ -398,8 +398,16 @@ impl Runtime {
             _ => String::new(),
         };
 
+        let is_stop = matches!(call, Call::Stop { .. } | Call::Kill { .. });
+
         let pod = self.inner.pod(pod_uid)?;
         match pod.connection.call(call).await {
+            // The container has to end, and without its shim it can only do so with its whole pod.
+            Err(error @ CallError::Timeout) if is_stop => {
+                tracing::error!(pod_uid, "killing a shim that does not stop its container");
+                pod.shim.kill();
+                Err(lost(&pod, &error))
+            }
             Ok(Answer::NoContainer) => Err(RuntimeError::NoContainer {
                 pod_uid: pod_uid.to_owned(),
                 name,

@@ -27,6 +27,9 @@ pub(crate) const LAST_OUTPUT_SIZE_MAX: usize = 2 << 20;
 /// After this time without a reply to a request, the agent considers the shim lost.
 pub(crate) const SHIM_REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A starting agent waits this long for a running shim, and then goes on without its answer.
+pub(super) const SHIM_GREETING_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Runtime events queued for the agent. A full queue blocks the tasks that read from shims; nothing
 /// is dropped.
 pub(crate) const EVENT_QUEUE_LEN: usize = 1024;

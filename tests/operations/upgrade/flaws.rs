@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use super::{Site, assert_says, command, found, programs, refusal};
+use crate::operations::health::{INGRESS, await_refusal};
 use crate::support::machines::Machine;
 use crate::support::{KONTIKI, succeed};
 
@@ -96,20 +97,32 @@ fn a_release_fails_whose_data_plane_hangs() {
 }
 
 #[test]
-fn status_names_a_data_plane_that_cannot_start_after_an_upgrade_by_hand() {
-    let mut site = Site::boot(["first"]);
-    preload_flaws(&mut site.machines[0]);
-    let [first] = &site.machines;
+fn a_node_whose_data_plane_cannot_start_says_so_and_leaves_its_clients_to_others() {
+    let mut site = Site::boot(["first", "worker"]);
+    preload_flaws(&mut site.machines[1]);
+    let [first, worker] = &site.machines;
+    worker.spawn_agent(&found(first, "first")[1]);
+    first.await_node("worker");
+    first.kubectl(INGRESS);
+    await_refusal(worker, false);
+
     let release = site.dir().join("release");
     let mark = format!("{:>MARK_BYTES$}", "data-plane dies");
     programs::rebuild(KONTIKI.as_ref(), &release, &mark);
-
-    first.install(&release);
-    found(first, "first");
+    worker.stop("agent");
+    worker.install(&release);
+    worker.spawn_agent("kontiki node-agent");
 
     first.await_status(1, |report| {
         let problems = report["problems"].to_string();
-        problems.contains("on first: the data plane has failed")
+        problems.contains("on worker: the data plane has failed")
     });
-    first.kubectl("wait --for condition=AgentDegraded node/first");
+    first.kubectl("wait --for condition=AgentDegraded node/worker");
+    await_refusal(worker, true);
+
+    worker.stop("agent");
+    worker.install(KONTIKI.as_ref());
+    worker.spawn_agent("kontiki node-agent");
+    await_refusal(worker, false);
+    first.await_status(0, |_| true);
 }

@@ -7,6 +7,7 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -35,6 +36,8 @@ pub(super) struct Jobs {
     running: BTreeMap<Port, Running>,
     /// The ports that refuse clients for now.
     closed: BTreeMap<Port, Closed>,
+    /// Whether the next agent has copies of the sockets.
+    is_lent: bool,
     settings: Settings,
     resolver: Arc<Resolver>,
     ingress: IngressProxy,
@@ -56,6 +59,8 @@ struct Running {
 struct Closed {
     job: Arc<Job>,
     socket: Option<OwnedFd>,
+    /// The task that resets the connections to a socket which has to go on listening.
+    _resetting: Option<AbortOnDropHandle<()>>,
 }
 
 /// The proxy of all Ingresses, and its own connections.
@@ -85,6 +90,7 @@ impl Jobs {
             resolver: Arc::new(resolver),
             running: BTreeMap::new(),
             closed: BTreeMap::new(),
+            is_lent: false,
             retired: CancellationToken::new(),
             settings,
             connections,
@@ -186,25 +192,39 @@ impl Jobs {
         if outside.is_empty() {
             return;
         }
-        tracing::warn!("the node's Lease has expired without its agent: refusing outside clients");
+        tracing::warn!("no agent keeps the routes up to date: refusing outside clients");
 
         for (port, running) in outside {
             running.accepting.abort();
             if let Some(gateway) = &running.gateway {
                 gateway.connections.draining.cancel();
             }
-            // An agent that hangs holds the socket too, so closing this copy would refuse nobody.
-            if let Some(socket) = &running.socket {
-                let _ = rustix::net::shutdown(socket, Shutdown::Read);
-            }
 
             let Running { job, socket, .. } = running;
-            self.closed.insert(port, Closed { job, socket });
+            let _resetting = socket.as_ref().and_then(|socket| self.refuse_at(socket));
+            let closed = Closed {
+                job,
+                socket,
+                _resetting,
+            };
+            self.closed.insert(port, closed);
         }
 
         let fresh = IngressProxy::new(&self.settings, &self.mirror, self.connections.part());
         let stale = std::mem::replace(&mut self.ingress, fresh);
         stale.connections.draining.cancel();
+    }
+
+    /// An agent may hold the socket too, so closing this copy would refuse nobody.
+    fn refuse_at(&self, socket: &OwnedFd) -> Option<AbortOnDropHandle<()>> {
+        if !self.is_lent {
+            let _ = rustix::net::shutdown(socket, Shutdown::Read);
+            return None;
+        }
+
+        // The successor may be of a release that expects each inherited socket to listen.
+        let listener = socket.try_clone().and_then(listen).ok()?;
+        Some(AbortOnDropHandle::new(tokio::spawn(reset_all(listener))))
     }
 
     /// Undoes [`Self::refuse_outside_clients`]. A port that another program has taken meanwhile
@@ -226,14 +246,17 @@ impl Jobs {
         }
     }
 
-    /// Frees the addresses of the closed ports, for an agent that binds them anew.
-    pub(super) fn drop_closed_ports(&mut self) {
-        self.closed.clear();
+    /// Notes whether the next agent has the sockets. The ports reopen, so that they can be lent, or
+    /// be closed in the other way.
+    pub(super) async fn set_lent(&mut self, is_lent: bool) {
+        self.is_lent = is_lent;
+        self.reopen().await;
     }
 
     /// Stops accepting, and waits for the requests that are under way.
     pub(super) async fn drain(mut self) {
         self.running.clear();
+        self.closed.clear();
         self.connections.tasks.close();
 
         // A connection that has just been accepted would look idle, and lose its first request.
@@ -302,6 +325,18 @@ fn listen(socket: OwnedFd) -> io::Result<TcpListener> {
         rustix::net::listen(&socket, i32::MAX)?;
     }
     TcpListener::from_std(socket.into())
+}
+
+async fn reset_all(listener: TcpListener) {
+    loop {
+        match listener.accept().await {
+            // With this option, closing sends a reset.
+            Ok((stream, _)) => {
+                let _ = sockopt::set_socket_linger(&stream, Some(Duration::ZERO));
+            }
+            Err(_) => tokio::time::sleep(SERVICE_RULES_RETRY).await,
+        }
+    }
 }
 
 async fn keep_announcing(address: IpAddr) {

@@ -169,8 +169,7 @@ async fn await_successor(charge: Charge, jobs: &mut Jobs) {
             never = staleness.watch(jobs) => match never {},
         };
 
-        // The agent may be of a release that expects each inherited socket to listen.
-        jobs.drop_closed_ports();
+        jobs.set_lent(true).await;
         if Handover::lend(&mut agent, jobs.sockets()).await.is_ok() {
             tokio::select! {
                 () = agent.closed() => {}
@@ -182,10 +181,8 @@ async fn await_successor(charge: Charge, jobs: &mut Jobs) {
         if handover.is_replaced() {
             break;
         }
+        jobs.set_lent(false).await;
     }
-
-    // The successor shares the sockets that it had borrowed before they were closed.
-    staleness.reset(jobs).await;
 }
 
 async fn await_replacement(handover: &Handover) {

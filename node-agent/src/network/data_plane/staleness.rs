@@ -3,8 +3,14 @@
 //! Once the node's Lease has expired, the cluster replaces its pods, and the last routes lead to
 //! pods that are gone or shut out. A refusal is better than an error only if the client has another
 //! node to turn to. Without a ready server nothing changes, so the routes stay right.
+//!
+//! An agent that renews the Lease, but cannot start a data plane of its own, can [`declare`] the
+//! routes stale.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "reads the clock and uses the disk"
+)]
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -32,6 +38,9 @@ use crate::runtime::lease;
 /// The probes begin this long before the Lease ends, so that the ports can close on time.
 const HEAD_START: Duration = DATA_PLANE_CLOSE_DELAY.saturating_mul(2);
 
+/// This file is in the run directory while an agent declares the routes stale.
+const DECLARATION: &str = "data-plane.stale";
+
 /// What the data plane does with outside clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stance {
@@ -40,16 +49,27 @@ enum Stance {
 }
 
 pub(super) struct Staleness {
-    lease_file: PathBuf,
+    run_dir: PathBuf,
     stance: Stance,
     /// Since when all probes have spoken for the other stance.
     doubted_since: Option<Instant>,
 }
 
+/// Tells the data plane in charge, which may be of another release, whether it is out of date.
+pub(super) fn declare(run_dir: &Path, is_stale: bool) {
+    let file = run_dir.join(DECLARATION);
+    // After a failure the data plane goes on serving, or there was no declaration to withdraw.
+    let _ = if is_stale {
+        std::fs::write(file, "")
+    } else {
+        std::fs::remove_file(file)
+    };
+}
+
 impl Staleness {
     pub(super) fn new(run_dir: &Path) -> Self {
         Self {
-            lease_file: lease::path(run_dir),
+            run_dir: run_dir.to_owned(),
             stance: Stance::Serve,
             doubted_since: None,
         }
@@ -57,6 +77,10 @@ impl Staleness {
 
     /// Closes and reopens the outside ports. The caller drops this when it hears from an agent.
     pub(super) async fn watch(&mut self, jobs: &mut Jobs) -> Infallible {
+        if self.stance == Stance::Refuse {
+            jobs.refuse_outside_clients();
+        }
+
         loop {
             let is_replaceable = self.lease_left() < HEAD_START && can_others_serve(jobs).await;
 
@@ -79,10 +103,13 @@ impl Staleness {
         jobs.reopen().await;
     }
 
+    /// A declaration counts as the end of the Lease.
     fn lease_left(&self) -> Duration {
-        lease::read(&self.lease_file)
-            .until
-            .saturating_sub(lease::now())
+        if self.run_dir.join(DECLARATION).exists() {
+            return Duration::ZERO;
+        }
+        let lease = lease::read(&lease::path(&self.run_dir));
+        lease.until.saturating_sub(lease::now())
     }
 
     /// The delays keep an election, or an agent that is about to follow its server, from moving the
@@ -120,28 +147,36 @@ async fn any(probes: impl Iterator<Item = impl Future<Output = bool>>) -> bool {
     probes.any(std::future::ready).await
 }
 
-/// Only a refusal counts against a node, because firewalls need not let nodes reach this port. It
-/// keeps all nodes serving when all agents have ended.
+/// Keeps all nodes serving when all agents have ended or hang. A port that cannot be reached proves
+/// nothing, because firewalls need not let nodes reach it.
 async fn may_have_agent(agent: SocketAddr) -> bool {
-    let connected = timeout(DATA_PLANE_PROBE_TIMEOUT, TcpStream::connect(agent)).await;
-    !matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+    match timeout(DATA_PLANE_PROBE_TIMEOUT, TcpStream::connect(agent)).await {
+        // The kernel also accepts for an agent that hangs. Any response will do, such as 401.
+        Ok(Ok(_)) => status_of(agent, "/healthz").await.is_some(),
+        Ok(Err(error)) => error.kind() != ErrorKind::ConnectionRefused,
+        Err(_) => true,
+    }
 }
 
-/// The data plane has no certificates, and its request reveals nothing.
 async fn is_ready(server: SocketAddr) -> bool {
-    let client = Client::new(Connector::unverified(), Pooling::NONE);
-    let request = http::Request::get(format!("https://{server}/readyz"));
-    let request = request.body(Empty::<Bytes>::new());
-    let response = client.send(request.expect("invariant: a socket address makes a valid URL"));
-
     // A server without anonymous access shows only that it runs.
     let signs = [
         StatusCode::OK,
         StatusCode::UNAUTHORIZED,
         StatusCode::FORBIDDEN,
     ];
+    let status = status_of(server, "/readyz").await;
+    status.is_some_and(|status| signs.contains(&status))
+}
+
+/// The data plane has no certificates, and its request reveals nothing.
+async fn status_of(address: SocketAddr, path: &str) -> Option<StatusCode> {
+    let client = Client::new(Connector::unverified(), Pooling::NONE);
+    let request = http::Request::get(format!("https://{address}{path}"));
+    let response = client.send(request.body(Empty::<Bytes>::new()).ok()?);
+
     let response = timeout(DATA_PLANE_PROBE_TIMEOUT, response).await;
-    matches!(response, Ok(Ok(response)) if signs.contains(&response.status()))
+    Some(response.ok()?.ok()?.status())
 }
 
 #[cfg(test)]

@@ -22,13 +22,13 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::channel::{Channel, Done, Order, Settings};
-use super::process;
 use super::succession::{self, Predecessor};
+use super::{process, staleness};
 use crate::config::AgentConfig;
 use crate::health::{Health, Part, unless_hung};
 use crate::limits::{
     DATA_PLANE_FAILURE_MEMORY, DATA_PLANE_PING_INTERVAL, DATA_PLANE_RESTART_FIRST,
-    DATA_PLANE_RESTART_MAX, DATA_PLANE_TIME_PER_CHANGE, PART_HANG_TIMEOUT,
+    DATA_PLANE_RESTART_MAX, DATA_PLANE_STALE_AFTER, DATA_PLANE_TIME_PER_CHANGE, PART_HANG_TIMEOUT,
 };
 use crate::network::desired::{self, Batch, Desired, Port, Served};
 use crate::network::services::Backend;
@@ -104,6 +104,8 @@ impl Supervisor {
         complete: &CancellationToken,
     ) {
         let mut delays = Backoff::new(DATA_PLANE_RESTART_FIRST, DATA_PLANE_RESTART_MAX);
+        let begun = Instant::now();
+        staleness::declare(&self.run_dir, false);
         loop {
             let started = Instant::now();
             let Err(error) = match &config.data_plane_arguments {
@@ -116,6 +118,10 @@ impl Supervisor {
             }
             tracing::error!(%error, "the data plane has failed, restarting it");
             self.note_failure(&error);
+
+            // The predecessor gets no changes, but takes this agent's Lease for a sign of life.
+            let is_stuck = self.predecessor.is_some() && begun.elapsed() > DATA_PLANE_STALE_AFTER;
+            staleness::declare(&self.run_dir, is_stuck && self.desired.has_peers());
             sleep(delays.next_delay()).await;
         }
     }
@@ -196,7 +202,8 @@ impl Supervisor {
             }
 
             // After a failure, a data plane must last a while, or a crash loop would look healthy.
-            let is_steady = self.failed_at.is_none() || started.elapsed() > DATA_PLANE_RESTART_MAX;
+            let is_steady =
+                self.failed_at.is_none() || started.elapsed() > DATA_PLANE_FAILURE_MEMORY;
             if has_taken_over && is_steady {
                 self.health.works(Part::DataPlane);
             }
@@ -218,6 +225,7 @@ impl Supervisor {
             succession::dismiss(&self.run_dir);
         }
         self.predecessor = None;
+        staleness::declare(&self.run_dir, false);
         Ok(())
     }
 }

@@ -185,4 +185,10 @@ async fn a_closed_port_refuses_although_the_agent_holds_its_socket_and_reopens_a
 
     jobs.reopen().await;
     assert_eq!(ask(address).await.unwrap(), "served");
+
+    // A lent socket keeps listening, for a successor of any release.
+    jobs.set_lent(true).await;
+    jobs.refuse_outside_clients();
+    assert!(ask(address).await.is_err());
+    assert!(rustix::net::sockopt::socket_acceptconn(&held_by_agent).unwrap());
 }

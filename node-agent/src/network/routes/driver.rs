@@ -110,10 +110,10 @@ fn watch_others(client: &Client, own: &str) -> impl Stream<Item = Vec<Event<Node
     })
 }
 
-/// Returns the agents' ports of some ready nodes.
+/// Returns the agents' ports of some healthy nodes.
 fn peers(nodes: &Nodes) -> Vec<SocketAddr> {
-    let ready = nodes.values().filter(|location| location.is_ready);
-    ready
+    let healthy = nodes.values().filter(|location| location.is_healthy);
+    healthy
         .filter_map(|location| Some((location.node.address, location.agent?).into()))
         .take(DATA_PLANE_PEERS_MAX)
         .collect()

@@ -15,6 +15,7 @@ use kube::{Resource, ResourceExt as _};
 use serde::Deserialize;
 
 use super::{LINK, Network, WIREGUARD_KEY, table};
+use crate::health;
 
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Node {
@@ -86,7 +87,8 @@ pub(crate) struct Location {
     pub node: table::Node,
     /// Port of the agent's server. `None` for a kubelet, or if it is out of range.
     pub agent: Option<u16>,
-    pub is_ready: bool,
+    /// Whether the node is ready, and none of its parts has failed.
+    pub is_healthy: bool,
 }
 
 impl Node {
@@ -123,11 +125,14 @@ impl Node {
             link: link.and_then(Network::parse),
         };
         let port = u16::try_from(self.status.daemon_endpoints.kubelet_endpoint.port).ok();
-        let mut conditions = self.status.conditions.iter();
+        let holds = |kind: &str| {
+            let mut conditions = self.status.conditions.iter();
+            conditions.any(|it| it.kind == kind && it.status == "True")
+        };
         Some(Location {
             node,
             agent: if is_kubelet { None } else { port },
-            is_ready: conditions.any(|it| it.kind == "Ready" && it.status == "True"),
+            is_healthy: holds("Ready") && !holds(health::CONDITION),
         })
     }
 }
@@ -198,7 +203,7 @@ mod tests {
             Some(Location {
                 node,
                 agent: Some(10250),
-                is_ready: false,
+                is_healthy: false,
             })
         );
 

@@ -108,12 +108,11 @@ impl Inner {
         let pods: Vec<_> = self.pods.lock().values().cloned().collect();
         let hanging = join_all(pods.iter().map(|pod| hangs(pod))).await;
 
-        match pods.iter().zip(hanging).find(|(_, hangs)| *hangs) {
-            Some((pod, _)) => {
-                let SandboxPlan {
-                    namespace, name, ..
-                } = &pod.plan;
-                let cause = format!("it does not answer for {namespace}/{name}: delete that pod");
+        let names = pods.iter().zip(hanging).filter(|(_, hangs)| *hangs);
+        let names = names.map(|(pod, _)| format!("{}/{}", pod.plan.namespace, pod.plan.name));
+        match names.min() {
+            Some(name) => {
+                let cause = format!("it does not answer for {name}: delete that pod");
                 self.health.fails(Part::Shims, cause);
             }
             None => self.health.works(Part::Shims),

@@ -97,10 +97,15 @@ impl Inner {
         let started = self.start_shim(&plan.pod_uid).await;
         match &started {
             Ok(_) => self.health.works(Part::Runtime),
-            Err(error) => {
-                self.health.fails(Part::Runtime, error);
-                remove_directory(state_dir(&self.config.run_dir, &plan.pod_uid)).await;
+            // The pod's uid would make each attempt a new cause.
+            Err(RuntimeError::ShimLost { reason, .. }) => {
+                let cause = format!("a new shim has ended: {reason}");
+                self.health.fails(Part::Runtime, cause);
             }
+            Err(error) => self.health.fails(Part::Runtime, error),
+        }
+        if started.is_err() {
+            remove_directory(state_dir(&self.config.run_dir, &plan.pod_uid)).await;
         }
 
         let mut empty = started?;

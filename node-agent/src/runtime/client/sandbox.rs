@@ -17,11 +17,13 @@ use super::{
     ContainerState, Inner, Pod, RecoveredContainer, RecoveredPod, Runtime, RuntimeEvent,
     expect_done, remove_directory,
 };
+use crate::health::unless_hung;
 use crate::limits::HOSTNAME_BYTES_MAX;
 use crate::runtime::error::RuntimeError;
 use crate::runtime::journal::{ContainerRecord, FILE_NAME, ShimState, pods_dir, state_dir};
 use crate::runtime::limits::{
     CGROUP_EMPTY_TIMEOUT, FENCE_HEAD_START, FENCE_INTERVAL, SHIM_DEATH_DELAY, SHIM_EXIT_TIMEOUT,
+    SHIM_GREETING_TIMEOUT,
 };
 use crate::runtime::plan::{QosClass, Sandbox, SandboxPlan};
 use crate::runtime::protocol::{Answer, Call, VERSION};
@@ -280,7 +282,17 @@ impl Inner {
             opened => opened?,
         };
 
-        match connection.call(Call::Hello { version: VERSION }).await {
+        let greeting = connection.call(Call::Hello { version: VERSION });
+        let Some(answer) = unless_hung(SHIM_GREETING_TIMEOUT, greeting).await else {
+            // One shim that hangs must not keep the agent from its Lease and its other pods. Its
+            // journal has what it would answer, and its pings report it.
+            tracing::warn!(directory = %directory.display(), "a shim hangs: reading its journal");
+            let state = ShimState::read(&directory.join(FILE_NAME)).ok();
+            let state = state.filter(|state| state.sandbox.is_some());
+            return Ok(state.map(|state| (connection, VERSION, state)));
+        };
+
+        match answer {
             Ok(Answer::Hello { version, state, .. }) => Ok(Some((connection, version, *state))),
             answer => {
                 tracing::error!(?answer, directory = %directory.display(), "a shim does not respond");
