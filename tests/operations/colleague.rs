@@ -4,7 +4,7 @@ use std::process::Output;
 
 use crate::support::dev::TIMEOUT;
 use crate::support::images::busybox_image;
-use crate::support::machines::{Machine, Network};
+use crate::support::machines::{KUBECONFIG, Machine, Network};
 use crate::support::{await_eq, text, wait_for};
 
 const DEPLOYMENT: &str = r#"
@@ -81,8 +81,17 @@ fn the_command_says_who_can_become_root_and_a_new_role_replaces_the_earlier_one(
     let told = issue("");
     assert!(told.contains("ann can become root"), "{told}");
 
+    let told = issue("--role view --group system:masters");
+    assert!(told.contains("pods in every namespace"), "{told}");
+
+    wait_for("a privileged pod", TIMEOUT, || {
+        let run =
+            format!("kubectl --kubeconfig {KUBECONFIG} -n shop run old --image x --privileged");
+        server.run(&run).status.success().then_some(())
+    });
     let told = issue("--pod-security baseline");
-    assert!(!told.contains("warning"), "{told}");
+    assert!(told.contains("warning: old: privileged"), "{told}");
+    assert!(!told.contains("become root"), "{told}");
     wait_for("a privileged pod to be refused", TIMEOUT, || {
         let refused = as_ann(
             &server,

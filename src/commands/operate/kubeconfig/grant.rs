@@ -4,6 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum as _;
+use k8s_openapi::api::authorization::v1::{
+    ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
+};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule, RoleBinding, RoleRef, Subject};
 use kontiki_admin::api;
@@ -18,6 +21,8 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 const BINDINGS: &str = "rbac.authorization.k8s.io/v1/rolebindings";
 const NAMESPACES: &str = "v1/namespaces";
 const ENFORCE_LABEL: &str = "pod-security.kubernetes.io/enforce";
+/// The code and the agent with which the API begins a `Warning` header.
+const WARNING_PREFIX: &str = "299 - ";
 /// Whoever may write one of these resources chooses what a pod mounts.
 const WORKLOADS: [&str; 8] = [
     "pods",
@@ -40,6 +45,7 @@ pub enum Level {
 
 pub struct Grant<'a> {
     pub user: &'a str,
+    pub groups: &'a [String],
     pub namespace: &'a str,
     /// The name of a ClusterRole.
     pub role: &'a str,
@@ -62,9 +68,27 @@ impl Grant<'_> {
             self.set_level(client, level, earlier).await?;
         }
 
-        self.bind(client).await?;
-        if let Some(warning) = self.way_to_root(&role, self.level.or(earlier)) {
-            eprintln!("kontiki: warning: {warning}");
+        let has_other_bindings = self.bind(client).await?;
+        if !self.groups.is_empty() {
+            eprintln!("The groups may give {} further rights.", self.user);
+        }
+
+        // The server may not have seen this command's changes yet, so it is asked only about the
+        // rights from elsewhere.
+        let rules = role.rules.as_deref().unwrap_or_default();
+        let has_more = has_other_bindings || !self.groups.is_empty();
+        let reach = Reach {
+            may_run_pods: may_write(rules, &WORKLOADS)
+                || (has_more && self.may_create_pods(client, Some(self.namespace)).await?),
+            may_run_pods_anywhere: self.may_create_pods(client, None).await?,
+            may_relabel: may_write(rules, &["namespaces"]),
+            level: self.level.or(earlier),
+        };
+        if let Some(cause) = reach.way_to_root(self.namespace) {
+            let user = self.user;
+            eprintln!(
+                "kontiki: warning: {user} can become root on the cluster's machines, because {cause}"
+            );
         }
         Ok(())
     }
@@ -73,9 +97,14 @@ impl Grant<'_> {
         let request = http::Request::patch(api::object_path(NAMESPACES, "", self.namespace))
             .header(http::header::CONTENT_TYPE, "application/merge-patch+json");
         let patch = json!({"metadata": {"labels": {ENFORCE_LABEL: level.to_string()}}});
-        api::send::<Value>(client, request, patch.to_string().into_bytes())
-            .await
-            .context("cannot set the Pod Security level")?;
+        let request = request.body(patch.to_string().into_bytes().into())?;
+        let response = client.send(request).await;
+        let response = response.context("cannot set the Pod Security level")?;
+        let status = response.status();
+        ensure!(
+            status.is_success(),
+            "cannot set the Pod Security level: {status}"
+        );
 
         let change = match earlier {
             Some(earlier) if earlier != level => format!(" instead of {earlier}"),
@@ -83,12 +112,20 @@ impl Grant<'_> {
         };
         let namespace = self.namespace;
         eprintln!("The namespace {namespace} has the Pod Security level {level}{change}.");
+
+        // The server names the pods that run already, and into which the user may exec.
+        for warning in response.headers().get_all(http::header::WARNING) {
+            let text = String::from_utf8_lossy(warning.as_bytes());
+            let text = text.trim_start_matches(WARNING_PREFIX).trim_matches('"');
+            eprintln!("kontiki: warning: {}", escaped(&text.replace("\\\"", "\"")));
+        }
         Ok(())
     }
 
     /// Creates the RoleBinding unless an equal one exists. It deletes the bindings of this command's
-    /// earlier runs for the user, and only names those that somebody else has made.
-    async fn bind(&self, client: &Client) -> Result<()> {
+    /// earlier runs for the user, and only names those that somebody else has made. Returns
+    /// whether there are such.
+    async fn bind(&self, client: &Client) -> Result<bool> {
         let Self {
             user,
             namespace,
@@ -113,7 +150,8 @@ impl Grant<'_> {
             "{user} has the role {role} in the namespace {namespace}, through the RoleBinding {name}."
         );
 
-        for other in bindings.iter().filter(|it| it.role_ref != wanted.role_ref) {
+        bindings.retain(|it| it.role_ref != wanted.role_ref);
+        for other in &bindings {
             let name = other.name_any();
             let role = escaped(&other.role_ref.name);
             if self.has_made(other) {
@@ -129,7 +167,7 @@ impl Grant<'_> {
                 );
             }
         }
-        Ok(())
+        Ok(bindings.iter().any(|it| !self.has_made(it)))
     }
 
     fn is_user(&self, subject: &Subject) -> bool {
@@ -144,31 +182,28 @@ impl Grant<'_> {
             && binding.subjects == own.subjects
     }
 
-    /// Returns a warning if the role lets the user run a pod with the rights of a machine's root.
-    fn way_to_root(&self, role: &ClusterRole, level: Option<Level>) -> Option<String> {
-        let Self {
-            user, namespace, ..
-        } = self;
-        let rules = role.rules.as_deref().unwrap_or_default();
-        if !may_write(rules, &WORKLOADS) {
-            return None;
-        }
-
-        let cause = match level {
-            _ if may_write(rules, &["namespaces"]) => {
-                "this role may change the namespace's Pod Security level".to_owned()
-            }
-            Some(Level::Baseline | Level::Restricted) => return None,
-            Some(Level::Privileged) => {
-                format!("the namespace {namespace} has the Pod Security level privileged")
-            }
-            None => format!(
-                "the namespace {namespace} has no Pod Security level: pass --pod-security baseline"
-            ),
+    /// Asks the server about a namespace, or without one about all of them.
+    async fn may_create_pods(&self, client: &Client, namespace: Option<&str>) -> Result<bool> {
+        let groups = self.groups.iter().cloned();
+        let spec = SubjectAccessReviewSpec {
+            user: Some(self.user.to_owned()),
+            groups: Some(groups.chain(["system:authenticated".to_owned()]).collect()),
+            resource_attributes: Some(ResourceAttributes {
+                verb: Some("create".to_owned()),
+                resource: Some("pods".to_owned()),
+                namespace: namespace.map(str::to_owned),
+                ..ResourceAttributes::default()
+            }),
+            ..SubjectAccessReviewSpec::default()
         };
-        Some(format!(
-            "{user} can become root on the cluster's machines, as through a hostPath volume, because {cause}"
-        ))
+        let review = SubjectAccessReview {
+            spec,
+            ..SubjectAccessReview::default()
+        };
+
+        let path = api::collection_path("authorization.k8s.io/v1/subjectaccessreviews", "");
+        let review: SubjectAccessReview = api::post(client, &path, &review).await?;
+        Ok(review.status.is_some_and(|status| status.allowed))
     }
 
     fn binding(&self, role: &str) -> RoleBinding {
@@ -190,6 +225,39 @@ impl Grant<'_> {
                 namespace: None,
             }]),
         }
+    }
+}
+
+/// What decides whether a user can run a pod with the rights of a machine's root.
+struct Reach {
+    may_run_pods: bool,
+    may_run_pods_anywhere: bool,
+    /// Whether the user may change the namespace's labels.
+    may_relabel: bool,
+    level: Option<Level>,
+}
+
+impl Reach {
+    fn way_to_root(&self, namespace: &str) -> Option<String> {
+        Some(match self.level {
+            _ if self.may_run_pods_anywhere => {
+                "another binding or a group allows pods in every namespace".to_owned()
+            }
+            _ if !self.may_run_pods => return None,
+            _ if namespace == "kube-system" => {
+                "kube-system has the cluster's own credentials".to_owned()
+            }
+            _ if self.may_relabel => {
+                "this role may change the namespace's Pod Security level".to_owned()
+            }
+            Some(Level::Baseline | Level::Restricted) => return None,
+            Some(Level::Privileged) => {
+                format!("the namespace {namespace} has the Pod Security level privileged")
+            }
+            None => format!(
+                "the namespace {namespace} has no Pod Security level: pass --pod-security baseline"
+            ),
+        })
     }
 }
 

@@ -129,6 +129,7 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     if let Some((user, namespace)) = arguments.user.as_ref().zip(arguments.namespace.as_ref()) {
         let grant = Grant {
             user,
+            groups: &arguments.group,
             namespace,
             role: &arguments.role,
             level: arguments.pod_security,
