@@ -120,9 +120,13 @@ impl Files {
     }
 }
 
-/// Gives a file a second name, or on another file system a copy.
+/// Gives a file a second name, or on another file system a copy. Fails if `to` exists.
 pub fn link_or_copy(from: &Path, to: &Path) -> Result<()> {
-    let copy = |_| fs::copy(from, to).and_then(|_| File::open(to)?.sync_all());
+    let copy = |error: io::Error| match error.kind() {
+        // That may be a name of `from`, which the copy would truncate.
+        ErrorKind::AlreadyExists => Err(error),
+        _ => fs::copy(from, to).and_then(|_| File::open(to)?.sync_all()),
+    };
     fs::hard_link(from, to)
         .or_else(copy)
         .with_context(|| format!("cannot copy {} to {}", from.display(), to.display()))

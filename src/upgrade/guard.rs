@@ -113,7 +113,8 @@ impl Guard<'_> {
             match self.files.read(Entry::Verdict)? {
                 Some(Verdict::Keep) => return Ok(()),
                 Some(Verdict::Revert) => bail!("the cluster was not healthy with the new program"),
-                None if begun.elapsed() > timeout => {
+                // The guard of another service may be waiting to install the program.
+                None if begun.elapsed() > timeout && !self.service.program.has_passed() => {
                     bail!("nobody has confirmed the new program within {timeout:?}")
                 }
                 None => std::thread::sleep(POLL_INTERVAL),
@@ -188,6 +189,7 @@ impl Guard<'_> {
             return Ok(());
         }
 
+        let _passed = program.mark_passed();
         let package = self.files.path(Entry::Package);
         let owner = Owner::of(&program.installed)?;
         let is_dpkg = matches!(owner, Some(Owner::Dpkg { .. }));

@@ -48,5 +48,6 @@ pub const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(30);
 pub const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// An installation fails if another program holds dpkg's lock for longer.
 pub const PACKAGE_LOCK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// How long the command waits for a guard to finish, and for its service to answer again.
+/// How long the command waits for a guard to finish, and for its service to answer again, unless
+/// `--timeout` is longer.
 pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(180);

@@ -65,6 +65,19 @@ impl Program {
             .is_ok_and(|dir| flock(dir, FlockOperation::NonBlockingLockExclusive).is_err())
     }
 
+    /// Tells the machine's other guards that the staged program has passed its trial, until the
+    /// returned file is dropped.
+    pub fn mark_passed(&self) -> io::Result<File> {
+        let file = File::open(self.staged())?;
+        flock(&file, FlockOperation::LockShared)?;
+        Ok(file)
+    }
+
+    pub fn has_passed(&self) -> bool {
+        File::open(self.staged())
+            .is_ok_and(|file| flock(file, FlockOperation::NonBlockingLockExclusive).is_err())
+    }
+
     /// Returns which file the process runs, or `None` if it has exited.
     pub fn run_by(&self, pid: u32) -> Option<Runs> {
         Some(match executable(pid).ok()? {

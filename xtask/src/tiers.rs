@@ -218,6 +218,8 @@ const ALONE: &[&str] = &[
     // A round must finish some paged lists between its faults, which a starved one does not.
     "e2e kubernetes::api_faults::storage::",
     "e2e kubernetes::storm::",
+    // A machine whose restart takes over 12 s becomes NotReady, and requests then rightly fail.
+    "e2e operations::upgrade::releases::",
     "e2e program::bench::a_running_server_",
     "e2e program::bench::bottlenecks::",
     "e2e program::bench::comparisons::a_baseline_",

@@ -30,7 +30,7 @@ use kontiki_rules::text::escaped;
 
 use self::choice::Choice;
 use self::cluster::Cluster;
-use self::lock::Lock;
+use self::lock::{Lock, Stage};
 use self::plan::{Course, Machine, Plan};
 use self::rollout::Rollout;
 use self::source::Package;
@@ -145,6 +145,21 @@ impl Arguments {
         lock: &Lock<'_>,
         staging: &Staging<'_>,
     ) -> Result<()> {
+        if let Some(program) = &lock.abandoned {
+            let abandoned = Plan::new(cluster.survey().await?, Some(program), &self.choice)?;
+            self.end_trials(&self.rollout(cluster, lock, staging, &abandoned))
+                .await?;
+
+            // The machines' previous programs are from the upgrade before that one.
+            if self.rollback && abandoned.machines_with(&Course::Done).is_empty() {
+                if !self.dry_run {
+                    lock.settle();
+                }
+                print("The abandoned upgrade has installed nothing, so nothing goes back.\n");
+                return Ok(());
+            }
+        }
+
         let report = cluster.await_health().await?;
         let survey = cluster.survey().await?;
         let mut plan = Plan::new(survey, staging.package_program(), &self.choice)?;
@@ -169,15 +184,8 @@ impl Arguments {
         if self.dry_run {
             print("This was a dry run: nothing was changed.\n");
         } else {
-            let rollout = Rollout {
-                cluster,
-                lock,
-                staging,
-                plan: &plan,
-                direction: self.direction(),
-                timeout: self.timeout,
-            };
-            self.upgrade_all(&rollout).await?;
+            self.upgrade_all(&self.rollout(cluster, lock, staging, &plan))
+                .await?;
             lock.settle();
             print(plan.conclusion());
         }
@@ -187,6 +195,42 @@ impl Arguments {
             has_work || !plan.machines_with(&Course::Done).is_empty(),
             "no machine can take part in the upgrade"
         );
+        Ok(())
+    }
+
+    fn rollout<'a>(
+        &self,
+        cluster: &'a Cluster<'a>,
+        lock: &'a Lock<'a>,
+        staging: &'a Staging<'a>,
+        plan: &'a Plan,
+    ) -> Rollout<'a> {
+        Rollout {
+            cluster,
+            lock,
+            staging,
+            plan,
+            timeout: self.timeout,
+        }
+    }
+
+    /// Ends the trials of an abandoned upgrade that this command cannot resume. A guard would not
+    /// wait for a new `--watch`.
+    async fn end_trials(&self, abandoned: &Rollout<'_>) -> Result<()> {
+        let plan = abandoned.plan;
+        let is_same = abandoned.staging.package_program() == Some(&plan.program);
+        if self.dry_run || (is_same && self.watch.is_none()) {
+            return Ok(());
+        }
+
+        for machine in plan.machines_with(&Course::Resume) {
+            let name = escaped(&machine.name);
+            self.ask(format!(
+                "{name} is still on trial, and first returns to its installed program."
+            ))
+            .await?;
+            abandoned.abort(machine).await?;
+        }
         Ok(())
     }
 
@@ -216,6 +260,8 @@ impl Arguments {
 
         let mut waiting = plan.machines_with(&Course::Upgrade);
         if !waiting.is_empty() {
+            // A restore of this backup must not bring back an unfinished upgrade.
+            rollout.lock.announce(Stage::Idle).await?;
             self.save_backup().await?;
         }
 

@@ -166,6 +166,29 @@ fn one_upgrade_runs_at_a_time_and_status_follows_it_until_it_is_finished() {
 }
 
 #[test]
+fn an_abandoned_trial_is_watched_anew_and_its_rollback_spares_the_upgrade_before_it() {
+    let site = Site::boot(["first"]);
+    let [first] = &site.machines;
+    let good = start_with_workers(&site, ["first"]);
+    first.succeed(&command(&good, ""));
+    let next = site.dir().join("next");
+    programs::rebuild(KONTIKI.as_ref(), &next, "next");
+
+    for watches in 1..=2 {
+        first.spawn("upgrade", &command(&next, "--watch 10m"));
+        wait_for("the watch", 2 * TIMEOUT, || {
+            (first.printed("upgrade").matches("watching it").count() == watches).then_some(())
+        });
+        first.kill("upgrade");
+    }
+
+    let printed = first.succeed("kontiki upgrade --rollback --yes");
+    assert_says(&printed, "The abandoned upgrade has installed nothing");
+    assert_runs(first, &["up"], &good);
+    first.await_status(0, |_| true);
+}
+
+#[test]
 fn a_machine_removes_what_a_killed_command_has_staged() {
     let site = Site::boot(["first"]);
     let [first] = &site.machines;

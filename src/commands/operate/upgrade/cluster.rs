@@ -129,8 +129,10 @@ impl<'a> Cluster<'a> {
 
     /// Asks every part what it runs. The servers come first.
     pub async fn survey(&self) -> Result<Vec<Surveyed>> {
+        // An interrupted command may have left a part in the middle of its restart.
+        let ask = |part| patiently(async move || self.survey_part(part).await);
         futures::stream::iter(self.parts.keys())
-            .map(|part| self.survey_part(part))
+            .map(ask)
             .buffered(MACHINES_AT_ONCE)
             .try_collect()
             .await
@@ -147,10 +149,10 @@ impl<'a> Cluster<'a> {
             Err(Failure::NoRoute) if self.client(part).is_none() => Reply::Foreign,
             Err(Failure::NoRoute) => Reply::Older,
             Err(_) if self.excused.borrow().contains(&part.name) => Reply::Silent,
-            Err(failure) => bail!(
-                "cannot ask {part}: {failure}. To go on without it, pass --skip {}",
-                part.name
-            ),
+            Err(failure) => bail!(Obstacle {
+                culprit: Some(part.name.clone()),
+                text: format!("cannot ask {part}: {failure}"),
+            }),
         };
         Ok(Surveyed {
             part: part.clone(),

@@ -19,7 +19,7 @@ const FAULT_TOLERANT_VOTERS: usize = 3;
 pub struct Obstacle {
     /// The name of the server or node that is at fault, if it is a single one.
     pub culprit: Option<String>,
-    text: String,
+    pub text: String,
 }
 
 pub fn obstacles(report: &Report) -> Vec<Obstacle> {
@@ -74,12 +74,18 @@ pub fn ensure_spare(machine: &Machine, members: &[Member]) -> Result<()> {
         servers.any(|server| server.name == member.label())
     };
 
+    let down = members
+        .iter()
+        .filter(|it| it.is_voter && !it.counts_for_quorum());
+    let down: Vec<_> = down.map(Member::label).collect();
+
     for server in members.iter().filter(is_own) {
         ensure!(
             !is_needed(server, members),
-            "a restart of server {} would cost the quorum, because another server is down: start \
-             or replace that one first, or choose nodes with --only",
-            server.label()
+            "a restart of server {} would cost the quorum: first start or replace {}, or choose \
+             nodes with --only",
+            server.label(),
+            down.join(" and ")
         );
     }
     Ok(())

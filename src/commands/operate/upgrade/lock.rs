@@ -23,9 +23,12 @@ use crate::commands::inspect::status::upgrade::{
     DURATION, MACHINE, NAME, NAMESPACE, RELEASE, holder, renewed_at,
 };
 use crate::upgrade::limits::{FIRST_HEALTH_TIMEOUT, PROGRESS_TIMEOUT};
+use crate::upgrade::package::Digest;
 
 /// This annotation identifies the holder's process: its boot, its PID namespace, and its pid.
 const PROCESS: &str = "kontiki/process";
+/// This annotation has the checksum of the program to which an upgrade leads. A rollback has none.
+const PROGRAM: &str = "kontiki/program";
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 
 pub struct Lock<'a> {
@@ -34,13 +37,23 @@ pub struct Lock<'a> {
     holder: String,
     process: Process,
     /// What the next renewal states.
-    stage: RefCell<Option<Stage>>,
+    stage: RefCell<Stage>,
     is_settled: Cell<bool>,
+    /// The program of the upgrade that an earlier command has left unfinished.
+    pub abandoned: Option<Digest>,
 }
 
-struct Stage {
-    release: String,
-    machine: String,
+/// What the Lease says of the upgrade.
+pub enum Stage {
+    /// The Lease keeps what an abandoned upgrade has written.
+    Inherited,
+    /// No machine is in the middle of its upgrade.
+    Idle,
+    Turn {
+        machine: String,
+        release: String,
+        program: Option<Digest>,
+    },
 }
 
 #[derive(PartialEq, Eq)]
@@ -64,11 +77,12 @@ impl<'a> Lock<'a> {
         let user = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER"));
         let user = user.unwrap_or_else(|_| "root".to_owned());
         let process = Process::own()?;
-        let lock = Self {
+        let mut lock = Self {
             cluster,
             holder: format!("{user} on {} (process {})", net::host_name()?, process.pid),
             process,
-            stage: RefCell::default(),
+            stage: RefCell::new(Stage::Inherited),
+            abandoned: None,
             is_settled: Cell::new(false),
         };
 
@@ -84,6 +98,8 @@ impl<'a> Lock<'a> {
                 None => unless_conflict(leases.create(&params, &lease).await),
             };
             if lock.patiently(write).await?.is_some() {
+                let program = lease.annotations().get(PROGRAM);
+                lock.abandoned = program.and_then(|text| Digest::parse(text).ok());
                 return Ok(lock);
             }
         }
@@ -140,13 +156,11 @@ impl<'a> Lock<'a> {
         matches!(self.renew().await, Err(Renewal::Lost(_)))
     }
 
-    /// States whose turn it is. It proves that this command still holds the lock, also after a
-    /// pause of this process.
-    pub async fn announce(&self, release: &str, machine: &str) -> Result<(), Renewal> {
-        self.stage.replace(Some(Stage {
-            release: release.to_owned(),
-            machine: machine.to_owned(),
-        }));
+    /// Publishes the stage. That proves that this command still holds the lock, also after a pause
+    /// of this process.
+    pub async fn announce(&self, stage: Stage) -> Result<(), Renewal> {
+        self.is_settled.set(false);
+        self.stage.replace(stage);
         self.renew().await
     }
 
@@ -218,7 +232,6 @@ impl<'a> Lock<'a> {
         holder(lease).is_some() && Process::of(lease).as_ref() == Some(&self.process)
     }
 
-    /// The stage of an abandoned upgrade stays until this command has one of its own.
     fn sign(&self, lease: &mut Lease) {
         lease.spec = Some(LeaseSpec {
             holder_identity: Some(self.holder.clone()),
@@ -230,9 +243,24 @@ impl<'a> Lock<'a> {
         let annotations = lease.annotations_mut();
         let Process { scope, pid } = &self.process;
         annotations.insert(PROCESS.to_owned(), format!("{scope} {pid}"));
-        if let Some(Stage { release, machine }) = &*self.stage.borrow() {
-            annotations.insert(RELEASE.to_owned(), release.clone());
+
+        let stage = self.stage.borrow();
+        if !matches!(*stage, Stage::Inherited) {
+            annotations.retain(|key, _| ![MACHINE, RELEASE, PROGRAM].contains(&key.as_str()));
+        }
+        if let Stage::Turn {
+            machine,
+            release,
+            program,
+        } = &*stage
+        {
             annotations.insert(MACHINE.to_owned(), machine.clone());
+            annotations.insert(RELEASE.to_owned(), release.clone());
+            annotations.extend(
+                program
+                    .iter()
+                    .map(|it| (PROGRAM.to_owned(), it.to_string())),
+            );
         }
     }
 

@@ -5,13 +5,13 @@ mod target;
 
 use std::fmt;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use kontiki_admin::text::titled_table;
 use kontiki_rules::text::escaped;
 
 use self::target::Target;
 use super::choice::Choice;
-use crate::upgrade::message::{Description, Installation, Runs};
+use crate::upgrade::message::{Description, Direction, Installation, Runs};
 use crate::upgrade::owner::Owner;
 use crate::upgrade::package::Digest;
 use crate::version::Version;
@@ -57,7 +57,16 @@ pub struct Plan {
     pub program: Digest,
     /// The release of that program, once a machine has reported it.
     pub release: Option<String>,
+    pub direction: Direction,
     machines: Vec<Machine>,
+}
+
+/// What a machine's change of program is called.
+#[derive(Clone, Copy)]
+pub enum Step {
+    Upgrade,
+    Downgrade,
+    Rollback,
 }
 
 /// The services that share an [`Installation`], and are upgraded together.
@@ -144,6 +153,19 @@ impl Plan {
             machines.push(Machine::new(sharing.collect(), &target, choice)?);
         }
 
+        // If the latest change was a downgrade to such a release, the others' copies are older.
+        let may_be_latest = |machine: &&Machine| {
+            let mut services = machine.services.iter();
+            machine.course == Course::ByHand(Exemption::NoCopy)
+                && services.any(|it| !it.keeps_previous())
+        };
+        if let Some(Machine { name, .. }) = machines.iter().find(may_be_latest) {
+            bail!(
+                "{name} runs a release that keeps no previous program, so the latest upgrade is \
+                 unknown: pass the package that you want, or --skip {name}"
+            );
+        }
+
         // Of a skipped machine, one part may answer and the other not.
         let is_listed = |other: &Machine| machines.iter().any(|it| it.name == other.name);
         left_out.retain(|it| it.course != Course::Skipped || !is_listed(it));
@@ -151,6 +173,7 @@ impl Plan {
         Ok(Self {
             program: target.program().clone(),
             release,
+            direction: package.map_or(Direction::Back, |_| Direction::Forward),
             machines,
         })
     }
@@ -167,7 +190,23 @@ impl Plan {
         let all = self.machines.len();
         let skipped = self.machines_with(&Course::Skipped).len();
         let upgraded = all - skipped - self.left_out().count();
-        format!("{upgraded} of {all} machines run the new program.\n")
+        let program = match self.direction {
+            Direction::Forward => "new",
+            Direction::Back => "previous",
+        };
+        format!("{upgraded} of {all} machines run the {program} program.\n")
+    }
+
+    pub fn step(&self, machine: &Machine) -> Step {
+        let versions = machine.version.as_ref().zip(self.release.as_ref());
+        let is_older = versions
+            .is_some_and(|(from, to)| Version::parse(to).release < Version::parse(from).release);
+
+        match self.direction {
+            Direction::Back => Step::Rollback,
+            Direction::Forward if is_older => Step::Downgrade,
+            Direction::Forward => Step::Upgrade,
+        }
     }
 
     /// Returns the instructions for the machines that are left out, or nothing if all take part.
@@ -285,13 +324,14 @@ impl Machine {
         }
     }
 
-    /// `release` is the one to which the plan leads.
-    fn row(&self, release: Option<&str>) -> [String; 4] {
+    fn row(&self, plan: &Plan) -> [String; 4] {
         let from = self.version.as_deref();
-        let is_downgrade = from
-            .zip(release)
-            .is_some_and(|(from, to)| Version::parse(to).release < Version::parse(from).release);
-        let step = if is_downgrade { "DOWNGRADE" } else { "upgrade" };
+        let release = plan.release.as_deref();
+        let step = match plan.step(self) {
+            Step::Upgrade => "upgrade",
+            Step::Downgrade => "DOWNGRADE",
+            Step::Rollback => "roll back",
+        };
         let failure = self
             .services
             .iter()
@@ -328,6 +368,11 @@ impl Service {
         self.description.on_trial.is_some()
     }
 
+    /// Release 0.5.0 does not, and it alone reports no pid.
+    fn keeps_previous(&self) -> bool {
+        self.description.progress.pid.is_some()
+    }
+
     fn installation(&self) -> &Installation {
         &self.description.installation
     }
@@ -361,10 +406,7 @@ pub fn take_next<'a>(waiting: &mut Vec<&'a Machine>, leader: Option<&str>) -> &'
 
 impl fmt::Display for Plan {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rows = self
-            .machines
-            .iter()
-            .map(|it| it.row(self.release.as_deref()));
+        let rows = self.machines.iter().map(|it| it.row(self));
         formatter.write_str(&titled_table(["MACHINE", "FROM", "TO", "PLAN"], rows))
     }
 }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, bail, ensure};
 
 use super::cluster::{Cluster, Failure, POLL_INTERVAL};
-use super::lock::Lock;
-use super::plan::{Machine, Part, Plan, Role, Service};
+use super::lock::{Lock, Stage};
+use super::plan::{Machine, Part, Plan, Role, Service, Step};
 use super::staging::Staging;
 use super::trial::{CUT_SHORT, Trial};
 use super::{health, show};
@@ -23,7 +23,6 @@ pub struct Rollout<'a> {
     pub lock: &'a Lock<'a>,
     pub staging: &'a Staging<'a>,
     pub plan: &'a Plan,
-    pub direction: Direction,
     /// Each service gets this long to become healthy.
     pub timeout: Duration,
 }
@@ -35,7 +34,7 @@ enum Unfinished {
     Needed,
     #[error("{0}")]
     Refused(String),
-    #[error("{0} has not come back within {OUTCOME_TIMEOUT:?}: {1}")]
+    #[error("{0} has not come back in time: {1}")]
     Silent(Part, String),
 }
 
@@ -50,7 +49,13 @@ impl Rollout<'_> {
         }
 
         let release = self.plan.release.as_deref().unwrap_or("a new program");
-        self.lock.announce(release, &machine.name).await?;
+        let is_forward = self.plan.direction == Direction::Forward;
+        let stage = Stage::Turn {
+            machine: machine.name.clone(),
+            release: release.to_owned(),
+            program: is_forward.then(|| self.plan.program.clone()),
+        };
+        self.lock.announce(stage).await?;
         self.staging.hand_over(machine);
         self.cluster.expect_health_of(machine);
 
@@ -59,13 +64,27 @@ impl Rollout<'_> {
             Err(why) => return Err(self.revert(machine, why).await),
         }
 
-        let done = match self.direction {
-            Direction::Forward => "upgraded",
-            Direction::Back => "rolled back",
+        let done = match self.plan.step(machine) {
+            Step::Upgrade => "upgraded",
+            Step::Downgrade => "downgraded",
+            Step::Rollback => "rolled back",
         };
         let seconds = begun.elapsed().as_secs();
         show(machine, &format!("{done} in {seconds} s"));
         Ok(())
+    }
+
+    /// Ends the trial that an earlier command has left, and waits for the old program.
+    pub async fn abort(&self, machine: &Machine) -> Result<()> {
+        show(machine, "ending its trial");
+        for service in &machine.services {
+            let concluded = self.conclude(machine, service, Verdict::Revert).await;
+            concluded.map_err(|why| anyhow!("{} stays on trial: {why}", machine.name))?;
+        }
+        self.staging.discard(machine).await;
+
+        let trial = self.trial(&machine.services, Runs::Installed);
+        trial.await_steady().await.map(drop)
     }
 
     /// Puts the services on trial one after the other, and waits each time until all are healthy.
@@ -124,7 +143,7 @@ impl Rollout<'_> {
         let request = Request::Try {
             program: self.plan.program.clone(),
             timeout,
-            direction: self.direction,
+            direction: self.plan.direction,
         };
 
         match self.cluster.call(service.contact(), &request).await {
@@ -163,7 +182,7 @@ impl Rollout<'_> {
             return Ok(());
         }
         let steady = trial.await_steady().await.map(drop);
-        steady.map_err(|why| anyhow!("{why:#}. It has installed the new program."))
+        steady.map_err(|why| anyhow!("{why:#}. It has installed the new program, which `kontiki upgrade --rollback` undoes."))
     }
 
     /// Returns the machine to the old program. The result is `why`, with what the machine runs now.
@@ -218,7 +237,8 @@ impl Rollout<'_> {
         verdict: Verdict,
     ) -> Result<Progress, Unfinished> {
         let contact = service.contact();
-        let mut deadline = Instant::now() + OUTCOME_TIMEOUT;
+        let patience = OUTCOME_TIMEOUT.max(self.timeout);
+        let mut waited_since = Instant::now();
         let mut last_wait = None;
         loop {
             let (trouble, wait) = match self.judge(contact, verdict).await {
@@ -240,13 +260,13 @@ impl Rollout<'_> {
                             "waiting for dpkg's lock, which another program holds",
                         );
                     }
-                    deadline = Instant::now() + OUTCOME_TIMEOUT;
+                    waited_since = Instant::now();
                 }
                 Some(Wait::Unknown) | None => {}
             }
             last_wait = wait;
 
-            if Instant::now() > deadline {
+            if waited_since.elapsed() > patience {
                 return Err(Unfinished::Silent(contact.clone(), trouble));
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -116,7 +116,12 @@ async fn checksums_beside_url(package: &Uri) -> Result<Vec<Digest>> {
 
         let shown = url::redacted(&url);
         match download(&url, Transport::Authentic).await {
-            Ok(file) => return read_checksums(&path_of(&file), &shown),
+            // Some servers answer with a page of their own for a file that they lack.
+            Ok(file) => {
+                if let Ok(checksums) = read_checksums(&path_of(&file), &shown) {
+                    return Ok(checksums);
+                }
+            }
             Err(failure) if failure.is_missing() => {}
             Err(failure) => bail!("without --sha256, this needs {shown}: {failure}"),
         }
@@ -186,6 +191,7 @@ mod tests {
         };
         let page = Router::new()
             .route("/v1/kontiki", get(asset))
+            .route("/v1/kontiki.sha256", get(async || "<h1>Not found</h1>"))
             .route("/v1/SHA256SUMS", get(async move || list));
         let page = serve(page).await;
 

@@ -43,7 +43,7 @@ fn reply(role: Role, name: &str, dir: &str, change: impl Fn(&mut Description)) -
             is_installing: false,
             failure: None,
             waits_for: None,
-            pid: None,
+            pid: Some(1),
         },
         previous: None,
         has_both_parts: dir == "up",
@@ -82,12 +82,22 @@ fn a_rollback_undoes_only_the_latest_upgrade() {
 
     expect![[r#"
         MACHINE         FROM   TO     PLAN
-        upgraded        0.8.0  0.7.0  DOWNGRADE
+        upgraded        0.8.0  0.7.0  roll back
         not-reached     0.7.0  -      nothing: it runs this program
         further-behind  0.6.0  -      leave out: it has not kept that program
         dead            -      -      leave out: it does not answer
     "#]]
     .assert_eq(&plan.to_string());
+}
+
+#[test]
+fn a_rollback_does_not_guess_after_a_downgrade_to_a_release_that_keeps_nothing() {
+    let downgraded = reply(Agent, "downgraded", "agent", |it| it.progress.pid = None);
+    let replies = vec![keeping("other", "8", "7", 20), downgraded];
+
+    let refusal = Plan::new(replies, None, &Choice::default()).err().unwrap();
+
+    assert!(refusal.to_string().contains("or --skip downgraded"));
 }
 
 #[test]
