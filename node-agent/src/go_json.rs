@@ -1,7 +1,7 @@
 //! Reads a document into a struct as Go's `encoding/json` does.
 //!
 //! Images, CDI files and seccomp profiles are tested against programs in Go. A key in another case,
-//! such as `user` for `User`, works there. If it were ignored here, the container would run as root.
+//! such as `user` for `User`, works there. Ignoring it here would run the container as root.
 //!
 //! - A key matches a field in any case, and of several the last one counts.
 //! - `null` is an empty list, map or string.

@@ -1,7 +1,7 @@
 //! `kontiki upgrade` on simulated machines.
 //!
-//! The debug program is large, so the tests upload it only if it has to run. The others use scripts,
-//! which describe themselves like a release and then misbehave.
+//! The debug program is large, so the tests upload it only if it has to run. The others use
+//! scripts, which describe themselves like a release and then misbehave.
 
 mod access;
 mod control;

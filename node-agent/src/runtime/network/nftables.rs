@@ -2,8 +2,8 @@
 //!
 //! Rules are written as lists of [`Expression`]. Needs neither `nft` nor a library.
 //!
-//! The kernel accepts more than `nft` can express, and `nft` and firewalld abort on such rules. So a
-//! key has no constants and no results of maps. The tests list all rules, and load them again.
+//! The kernel accepts more than `nft` can express, and `nft` and firewalld abort on such rules. So
+//! a key has no constants and no results of maps. The tests list all rules, and load them again.
 
 mod expression;
 mod field;
@@ -360,7 +360,7 @@ fn encode_element(list: &mut Encoder, element: &Element) {
 }
 
 /// Loads the first and the last address of the network of this size that has the packet's address.
-/// Together they name the network in a key, as [`network_key`] does. Takes two addresses' registers.
+/// Together they name the network in a key, as [`network_key`] does.
 pub(crate) fn enclosing_network(side: Side, length: u8, width: u32) -> [Expression<'static>; 4] {
     [
         Expression::Address(side, 0),

@@ -122,9 +122,9 @@ impl Grant<'_> {
         Ok(())
     }
 
-    /// Creates the RoleBinding unless an equal one exists. It deletes the bindings of this command's
-    /// earlier runs for the user, and only names those that somebody else has made. Returns
-    /// whether there are such.
+    /// Creates the RoleBinding unless an equal one exists. It deletes the bindings of earlier runs
+    /// for the user, and only names those that somebody else has made. Returns whether there are
+    /// such.
     async fn bind(&self, client: &Client) -> Result<bool> {
         let Self {
             user,

@@ -1,5 +1,5 @@
-//! The rules of `sessionAffinity: ClientIP`: a chain for each such frontend, with two rules for each
-//! of its backends, as kube-proxy has them.
+//! The rules of `sessionAffinity: ClientIP`: a chain for each such frontend, with two rules for
+//! each of its backends, as kube-proxy has them.
 //!
 //! The kernel could look a client's backend up in a map, and check the result in a set. But `nft`
 //! cannot express that, and aborts when it meets such a rule.
