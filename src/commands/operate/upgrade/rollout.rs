@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail};
 
 use super::cluster::{Cluster, Failure, POLL_INTERVAL};
 use super::lock::{Lock, Stage};
@@ -170,7 +170,10 @@ impl Rollout<'_> {
 
         // A reboot just before the verdict has ended the trial without a word.
         let installed = self.describe(&machine.services[0]).await?.installed;
-        ensure!(installed == self.plan.program, CUT_SHORT);
+        if installed != self.plan.program {
+            self.lock.settle();
+            bail!(CUT_SHORT);
+        }
 
         // A rename keeps the running file. In the other cases, the service has restarted again.
         let is_renamed = |service: &Service| {
