@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::types::CommandBytes;
+use super::types::{CommandBytes, LeaderId};
 use crate::auth::Caller;
 use crate::command::{Command, DecodeError, Reply, Subject};
 use crate::ids::MemberId;
@@ -37,7 +37,14 @@ pub struct Requests {
 #[derive(Debug)]
 struct State {
     next: u64,
-    waiting: HashMap<u64, oneshot::Sender<Reply>>,
+    waiting: HashMap<u64, Pending>,
+}
+
+#[derive(Debug)]
+struct Pending {
+    reply: oneshot::Sender<Reply>,
+    /// The only leadership that may append the entry, or `None` before the proposal is sent.
+    leader: Option<LeaderId>,
 }
 
 impl Requests {
@@ -62,7 +69,13 @@ impl Requests {
             // The first number is random, and may be near the end of the range.
             state.next = state.next.wrapping_add(1);
             let number = state.next;
-            let replaced = state.waiting.insert(number, sender);
+            let replaced = state.waiting.insert(
+                number,
+                Pending {
+                    reply: sender,
+                    leader: None,
+                },
+            );
             assert!(
                 replaced.is_none(),
                 "pending proposals have distinct numbers"
@@ -104,12 +117,18 @@ impl Requests {
         let waiting = self.state.lock().waiting.remove(&origin.number);
         if let Some(waiting) = waiting {
             // The request may just have timed out.
-            let _ = waiting.send(reply);
+            let _ = waiting.reply.send(reply);
         }
     }
 
-    /// Fails all pending proposals: an installed snapshot may contain any of their entries, without
-    /// the replies.
+    /// Fails the pending proposals whose entries an installed snapshot may contain, without the
+    /// replies. The snapshot ends with an entry of `last`, so it has none of a later leadership.
+    pub(crate) fn fail_up_to(&self, last: LeaderId) {
+        let is_beyond = |pending: &Pending| pending.leader.is_none_or(|leader| leader > last);
+        self.state.lock().waiting.retain(|_, it| is_beyond(it));
+    }
+
+    /// Fails all pending proposals.
     pub fn fail_all(&self) {
         self.state.lock().waiting.clear();
     }
@@ -154,6 +173,13 @@ pub struct Request {
 }
 
 impl Request {
+    /// Notes the leadership to which the proposal goes. Call this before it is sent.
+    pub(crate) fn address_to(&self, leader: LeaderId) {
+        if let Some(pending) = self.requests.state.lock().waiting.get_mut(&self.number) {
+            pending.leader = Some(leader);
+        }
+    }
+
     /// The payload for the log entry.
     pub fn bytes(&self) -> CommandBytes {
         CommandBytes(self.bytes.clone())
@@ -230,5 +256,27 @@ mod tests {
             first.reply.try_recv(),
             Err(oneshot::error::TryRecvError::Closed)
         );
+    }
+
+    #[test]
+    fn a_snapshot_fails_only_the_proposals_that_it_may_contain() {
+        let requests = Requests::new(MemberId(7), 0);
+        let command = Command::Put(pb::PutRequest::default());
+        let leader = |term| LeaderId {
+            term,
+            node_id: MemberId(1),
+        };
+        let mut pending = [Some(2), Some(3), Some(4), None].map(|term| {
+            let request = requests.register(&Caller::Anonymous, &command);
+            term.inspect(|term| request.address_to(leader(*term)));
+            request
+        });
+
+        requests.fail_up_to(leader(3));
+
+        let has_failed = pending
+            .each_mut()
+            .map(|it| it.reply.try_recv() == Err(oneshot::error::TryRecvError::Closed));
+        assert_eq!(has_failed, [true, true, false, false]);
     }
 }

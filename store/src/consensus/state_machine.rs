@@ -344,8 +344,10 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
         self.mark = mark;
         // Before the progress moves: a proposer that sees a later leader's entry applied would
         // retry a command that the snapshot may contain.
-        if !planted!(SnapshotKeepsProposals) {
-            self.applier.requests.fail_all();
+        if let Some(last) = &self.mark.last
+            && !planted!(SnapshotKeepsProposals)
+        {
+            self.applier.requests.fail_up_to(last.leader_id);
         }
         self.applier
             .progress

@@ -207,6 +207,7 @@ impl Proposer {
                 continue;
             };
 
+            request.address_to(leader.id);
             let attempt = match leader.is_self {
                 true => {
                     self.propose_here(leader.id, request.bytes(), deadline)
