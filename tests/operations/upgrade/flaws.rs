@@ -79,7 +79,7 @@ fn a_release_fails_whose_shim_dies() {
 
 #[test]
 fn a_release_fails_whose_shim_hangs() {
-    assert_fails_its_trial("shim hangs", "", "a new shim has not answered");
+    assert_fails_its_trial("shim hangs", "", "the container runtime has failed");
 }
 
 #[test]

@@ -20,7 +20,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::channel::Settings;
 use super::mirror::Mirror;
-use crate::limits::{DATA_PLANE_DRAIN_DELAY, DATA_PLANE_DRAIN_MAX, SERVICE_RULES_RETRY};
+use crate::limits::{
+    DATA_PLANE_CLOSE_DELAY, DATA_PLANE_DRAIN_DELAY, DATA_PLANE_DRAIN_MAX, SERVICE_RULES_RETRY,
+};
 use crate::network::desired::{Job, Port};
 use crate::network::dns::server::{Resolver, serve_datagrams, serve_streams};
 use crate::network::ingress::gateway::GatewayPort;
@@ -197,7 +199,7 @@ impl Jobs {
         for (port, running) in outside {
             running.accepting.abort();
             if let Some(gateway) = &running.gateway {
-                gateway.connections.draining.cancel();
+                drain_soon(&gateway.connections);
             }
 
             let Running { job, socket, .. } = running;
@@ -212,7 +214,7 @@ impl Jobs {
 
         let fresh = IngressProxy::new(&self.settings, &self.mirror, self.connections.part());
         let stale = std::mem::replace(&mut self.ingress, fresh);
-        stale.connections.draining.cancel();
+        drain_soon(&stale.connections);
     }
 
     /// An agent may hold the socket too, so closing this copy would refuse nobody.
@@ -325,6 +327,15 @@ fn listen(socket: OwnedFd) -> io::Result<TcpListener> {
         rustix::net::listen(&socket, i32::MAX)?;
     }
     TcpListener::from_std(socket.into())
+}
+
+/// A connection that has just been accepted would look idle, and lose its first request.
+fn drain_soon(connections: &Connections) {
+    let draining = connections.draining.clone();
+    tokio::spawn(async move {
+        tokio::time::sleep(DATA_PLANE_CLOSE_DELAY).await;
+        draining.cancel();
+    });
 }
 
 async fn reset_all(listener: TcpListener) {
