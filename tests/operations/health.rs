@@ -10,8 +10,8 @@ use crate::support::machines::{KUBECONFIG, Machine, Network};
 use crate::support::{poll, wait_for};
 
 pub(super) const INGRESS: &str = "create ingress web --rule 'web.example/*=web:80'";
-/// Longer than the Lease of a killed agent, and the data plane's delay after it.
-const QUIET_TIME: Duration = Duration::from_secs(8);
+/// A data plane waits 12 s for its agent.
+const QUIET_TIME: Duration = Duration::from_secs(16);
 
 /// Whether the Ingress port refuses or resets a connection, instead of answering.
 fn is_refused(machine: &Machine) -> bool {
@@ -63,11 +63,14 @@ fn a_node_without_its_agent_refuses_clients_only_while_others_can_serve_them() {
 
     // Neither of two agents that hang can replace the other.
     server.await_status(0, |_| true);
-    for signal in ["STOP", "CONT"] {
+    let signal_both = |signal| {
         node.signal("agent", signal);
         server.signal("agent", signal);
-        assert_stays_open(&node);
-    }
+    };
+    signal_both("STOP");
+    assert_stays_open(&node);
+    signal_both("CONT");
+    server.await_status(0, |_| true);
 
     node.kill("agent");
     await_refusal(&node, true);

@@ -24,6 +24,7 @@ use futures::stream::FuturesUnordered;
 use http::StatusCode;
 use http_body_util::Empty;
 use kontiki_http_client::{Client, Connector, Pooling};
+use kontiki_rules::heartbeat::Pace;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -50,6 +51,8 @@ enum Stance {
 
 pub(super) struct Staleness {
     run_dir: PathBuf,
+    /// When the agent has last sent an order.
+    heard_at: Instant,
     stance: Stance,
     /// Since when all probes have spoken for the other stance.
     doubted_since: Option<Instant>,
@@ -70,6 +73,7 @@ impl Staleness {
     pub(super) fn new(run_dir: &Path) -> Self {
         Self {
             run_dir: run_dir.to_owned(),
+            heard_at: Instant::now(),
             stance: Stance::Serve,
             doubted_since: None,
         }
@@ -98,6 +102,7 @@ impl Staleness {
 
     /// Reopens the ports, because an agent is at work.
     pub(super) async fn reset(&mut self, jobs: &mut Jobs) {
+        self.heard_at = Instant::now();
         self.stance = Stance::Serve;
         self.doubted_since = None;
         jobs.reopen().await;
@@ -109,7 +114,11 @@ impl Staleness {
             return Duration::ZERO;
         }
         let lease = lease::read(&lease::path(&self.run_dir));
-        lease.until.saturating_sub(lease::now())
+        let left = lease.until.saturating_sub(lease::now());
+
+        // A restart must close nothing, even if the agent could not announce it in its Lease.
+        let restart = Pace::RESTARTING.duration();
+        left.max(restart.saturating_sub(self.heard_at.elapsed()))
     }
 
     /// The delays keep an election, or an agent that is about to follow its server, from moving the
