@@ -6,7 +6,7 @@ use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{core_v1, metadata};
 use serde_json::{Value, json};
 
-use super::claim_name;
+use super::{apparmor, claim_name, validate};
 use crate::catalog::{Context, json_fields};
 
 /// Assigns the pod to the node of the binding, merges the binding's labels and annotations, and
@@ -70,6 +70,8 @@ pub fn bind_into(mut bound: Value, binding: &Value, ctx: &Context) -> Result<Val
         return conflict(&format!("pod {name} has non-empty .spec.schedulingGates"));
     }
 
+    check_annotations(pod, binding)?;
+
     json_fields::set(&mut bound, "/spec", "nodeName", node);
     for (field, added) in [
         ("annotations", binding.metadata().annotations()),
@@ -102,6 +104,29 @@ pub fn check_claim(pod: &str, name: &str, claim: Option<&Value>) -> Result<(), A
     };
     let why = format!("persistentvolumeclaim {name:?} {state}");
     Err(ApiError::conflict("", "pods/binding", pod, &why))
+}
+
+/// A binding may not set the annotations that an update of the pod may not set. Pod Security has
+/// judged the pod without them.
+fn check_annotations(pod: core_v1::Pod<'_>, binding: core_v1::Binding<'_>) -> Result<(), ApiError> {
+    let added = binding.metadata().annotations();
+    if added.is_empty() {
+        return Ok(());
+    }
+
+    let mut merged = json!({"metadata": {"annotations": {}}});
+    for annotations in [pod.metadata().annotations(), added] {
+        merge(&mut merged["metadata"], "annotations", annotations.json());
+    }
+    let merged = core_v1::Pod::of(&merged);
+
+    let mut errors = apparmor::changes(merged, pod);
+    errors.extend(validate::mirror_change(merged, pod));
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::invalid("", "Binding", "", &errors))
+    }
 }
 
 fn target_errors(binding: core_v1::Binding<'_>) -> Vec<FieldError> {
@@ -177,6 +202,36 @@ mod tests {
                 lastTransitionTime: "2026-01-01T00:05:00Z"
         "#]]
         .assert_eq(&yaml(&bind(&pod, &object(BINDING), &context()).unwrap()));
+    }
+
+    #[test]
+    fn a_binding_sets_no_annotation_that_an_update_may_not_set() {
+        let annotated = |annotation: &str| {
+            format!(
+                "{{metadata: {{name: p, annotations: {{{annotation}}}}}, target: {{name: n1}}}}"
+            )
+        };
+        let apparmor = "container.apparmor.security.beta.kubernetes.io/c";
+        let confined = annotated(&format!("{apparmor}: runtime/default"));
+        let unconfined = annotated(&format!("{apparmor}: unconfined"));
+        let mirror = annotated("kubernetes.io/config.mirror: x");
+        let plain = annotated("");
+
+        for (pod, binding, reason) in [
+            (&plain, &unconfined, "may not add AppArmor"),
+            (&confined, &unconfined, "may not remove or update AppArmor"),
+            (&plain, &mirror, "may not add mirror pod"),
+        ] {
+            let refusal = refusal(pod, binding);
+            assert!(
+                refusal.starts_with("422") && refusal.contains(reason),
+                "{refusal}"
+            );
+        }
+
+        for binding in [confined.as_str(), BINDING] {
+            assert!(bind(&object(&confined), &object(binding), &context()).is_ok());
+        }
     }
 
     #[test]
