@@ -61,9 +61,11 @@ impl Plugin for LimitRanger {
         for range in view.list_shared("", "limitranges", write.namespace) {
             let range = core_v1::LimitRange::of(&range);
             let errors = if is_claim {
-                claim_errors(core_v1::PersistentVolumeClaim::of(object), range)
+                let old = write.old.map(core_v1::PersistentVolumeClaim::of);
+                claim_errors(core_v1::PersistentVolumeClaim::of(object), old, range)
             } else {
-                pod_errors(core_v1::Pod::of(object), range)
+                let old = write.old.map(core_v1::Pod::of);
+                pod_errors(core_v1::Pod::of(object), old, range)
             };
             if !errors.is_empty() {
                 return Err(write.forbidden(&aggregate(&errors)));
@@ -156,39 +158,31 @@ struct Check<'a> {
     limits: Amounts,
 }
 
-fn pod_errors(pod: core_v1::Pod<'_>, range: core_v1::LimitRange<'_>) -> Vec<String> {
-    let spec = pod.spec();
+/// Only changed values are judged, so that a newer limit does not freeze an older pod.
+fn pod_errors(
+    pod: core_v1::Pod<'_>,
+    old: Option<core_v1::Pod<'_>>,
+    range: core_v1::LimitRange<'_>,
+) -> Vec<String> {
     let mut errors = Vec::new();
     for limit in range.spec().limits() {
-        let kind = limit.type_();
-        let of = |resources: core_v1::ResourceRequirements<'_>| Check {
-            kind,
-            requests: amounts(resources.requests()),
-            limits: amounts(resources.limits()),
-        };
-        let checks: Vec<Check<'_>> = match kind {
-            "Container" => {
-                let containers = spec.containers().iter().chain(spec.init_containers());
-                containers
-                    .map(|container| of(container.resources()))
-                    .collect()
-            }
-            "Pod" => vec![Check {
-                kind,
-                requests: of_pod(spec, Requirement::Requests),
-                limits: of_pod(spec, Requirement::Limits),
-            }],
-            _ => Vec::new(),
-        };
+        let before = old.map(|old| pod_checks(old, limit.type_()));
 
-        for check in checks {
-            for (name, min) in &amounts(limit.min()) {
+        for (name, check) in pod_checks(pod, limit.type_()) {
+            let old = before.iter().flatten().find(|(other, _)| *other == name);
+            let changed = |bounds| {
+                let mut bounds = amounts(bounds);
+                bounds.retain(|name, _| old.is_none_or(|(_, old)| check.differs(old, name)));
+                bounds
+            };
+
+            for (name, min) in &changed(limit.min()) {
                 errors.extend(check.below(name, *min));
             }
-            for (name, max) in &amounts(limit.max()) {
+            for (name, max) in &changed(limit.max()) {
                 errors.extend(check.above(name, *max));
             }
-            for (name, ratio) in &amounts(limit.max_limit_request_ratio()) {
+            for (name, ratio) in &changed(limit.max_limit_request_ratio()) {
                 errors.extend(check.ratio_above(name, *ratio));
             }
         }
@@ -196,16 +190,57 @@ fn pod_errors(pod: core_v1::Pod<'_>, range: core_v1::LimitRange<'_>) -> Vec<Stri
     errors
 }
 
+/// Returns what a limit of this kind applies to, by the name of the container or pod.
+fn pod_checks<'a>(pod: core_v1::Pod<'a>, kind: &'a str) -> Vec<(&'a str, Check<'a>)> {
+    let spec = pod.spec();
+    match kind {
+        "Container" => {
+            let containers = spec.containers().iter().chain(spec.init_containers());
+            let of = |container: core_v1::Container<'a>| {
+                let check = Check {
+                    kind,
+                    requests: amounts(container.resources().requests()),
+                    limits: amounts(container.resources().limits()),
+                };
+                (container.name(), check)
+            };
+            containers.map(of).collect()
+        }
+        "Pod" => {
+            let check = Check {
+                kind,
+                requests: of_pod(spec, Requirement::Requests),
+                limits: of_pod(spec, Requirement::Limits),
+            };
+            vec![(pod.metadata().name(), check)]
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// A stored request is valid as it is, so only a changed or missing one is judged.
 fn claim_errors(
     claim: core_v1::PersistentVolumeClaim<'_>,
+    old: Option<core_v1::PersistentVolumeClaim<'_>>,
     range: core_v1::LimitRange<'_>,
 ) -> Vec<String> {
     let kind = "PersistentVolumeClaim";
-    let requests = amounts(claim.spec().resources().requests());
-    let check = Check {
+    let of = |claim: core_v1::PersistentVolumeClaim<'_>| Check {
         kind,
-        requests,
+        requests: amounts(claim.spec().resources().requests()),
         limits: BTreeMap::new(),
+    };
+    let check = of(claim);
+    let old = old.map(of);
+
+    let is_kept = |name: &str| {
+        check.requests.contains_key(name)
+            && old.as_ref().is_some_and(|old| !check.differs(old, name))
+    };
+    let changed = |bounds| {
+        let mut bounds = amounts(bounds);
+        bounds.retain(|name, _| !is_kept(name));
+        bounds
     };
 
     let mut errors = Vec::new();
@@ -215,10 +250,10 @@ fn claim_errors(
         .iter()
         .filter(|limit| limit.type_() == kind)
     {
-        for (name, min) in &amounts(limit.min()) {
+        for (name, min) in &changed(limit.min()) {
             errors.extend(check.below(name, *min));
         }
-        for (name, max) in &amounts(limit.max()) {
+        for (name, max) in &changed(limit.max()) {
             errors.extend(check.request_above(name, *max));
         }
     }
@@ -226,6 +261,12 @@ fn claim_errors(
 }
 
 impl Check<'_> {
+    /// Each bound reads both the request and the limit, so a change of either counts.
+    fn differs(&self, old: &Check<'_>, name: &str) -> bool {
+        let nanos = |amounts: &Amounts| amounts.get(name).map(|amount| amount.nanos);
+        nanos(&self.requests) != nanos(&old.requests) || nanos(&self.limits) != nanos(&old.limits)
+    }
+
     fn below(&self, name: &str, min: Quantity) -> Option<String> {
         let rule = format!("minimum {name} usage per {} is {min}", self.kind);
         let Some(request) = self.requests.get(name) else {
@@ -317,7 +358,7 @@ mod tests {
     use expect_test::expect;
 
     use super::LimitRanger;
-    use crate::admission::test_cluster::{Cluster, admitted};
+    use crate::admission::test_cluster::{Cluster, admitted, resized, updated};
 
     fn cluster(limits: &str) -> Cluster {
         Cluster::with(
@@ -384,6 +425,41 @@ mod tests {
                 _ => assert_eq!(result, format!("403 pods \"p\" is forbidden: {expected}")),
             }
         }
+    }
+
+    #[test]
+    fn a_resize_is_judged_only_by_the_resources_that_it_changes() {
+        let pod = |cpu: u32, memory: &str| {
+            let both = format!("{{cpu: {cpu}, memory: {memory}}}");
+            let container = format!("{{name: a, resources: {{requests: {both}, limits: {both}}}}}");
+            format!("{{metadata: {{name: p}}, spec: {{containers: [{container}]}}}}")
+        };
+
+        for kind in ["Container", "Pod"] {
+            let cluster = cluster(&format!("{{type: {kind}, max: {{cpu: 2, memory: 1Gi}}}}"));
+            let resize = |new: String| resized(&LimitRanger, &cluster, &pod(1, "4Gi"), &new);
+
+            assert!(!resize(pod(2, "4096Mi")).starts_with("403"), "{kind}");
+            assert!(resize(pod(3, "4Gi")).contains("maximum cpu"), "{kind}");
+            assert!(resize(pod(1, "3Gi")).contains("maximum memory"), "{kind}");
+        }
+    }
+
+    #[test]
+    fn an_older_claim_takes_updates_that_keep_its_size() {
+        let claim = |size: &str| {
+            format!(
+                "{{metadata: {{name: c}}, spec: {{resources: {{requests: {{storage: {size}}}}}}}}}"
+            )
+        };
+        let cluster = cluster("{type: PersistentVolumeClaim, max: {storage: 2Gi}}");
+        let update = |size: &str| {
+            let claims = "persistentvolumeclaims";
+            updated(&LimitRanger, &cluster, claims, &claim("5Gi"), &claim(size))
+        };
+
+        assert!(!update("5Gi").starts_with("403"));
+        assert!(update("6Gi").contains("maximum storage"));
     }
 
     #[test]
