@@ -52,7 +52,7 @@ pub fn with_audiences_of(issuer: &Issuer, request: &Value) -> Value {
 /// `id` is a fresh UUID.
 ///
 /// # Errors
-/// 422 for too short an expiry, 400 for a malformed spec, 400 or 409 for an invalid reference.
+/// 422 for too short or long an expiry, 400 for a malformed spec, 400 or 409 for an invalid reference.
 pub fn respond(
     key: &SigningKey,
     body: &Value,
@@ -71,11 +71,16 @@ pub fn respond(
     let typed = typed.unwrap_or_default();
 
     let wanted = &spec["expirationSeconds"];
-    if wanted
-        .as_i64()
-        .is_some_and(|s| u64::try_from(s).unwrap_or(0) < limits::TOKEN_EXPIRATION_S_MIN)
-    {
-        let detail = "may not specify a duration less than 10 minutes";
+    let fault = match wanted.as_i64().map(|s| u64::try_from(s).unwrap_or(0)) {
+        Some(..limits::TOKEN_EXPIRATION_S_MIN) => {
+            Some("may not specify a duration less than 10 minutes")
+        }
+        Some(s) if s > limits::TOKEN_EXPIRATION_S_MAX => {
+            Some("may not specify a duration larger than 2^32 seconds")
+        }
+        _ => None,
+    };
+    if let Some(detail) = fault {
         let error = FieldError::invalid("spec.expirationSeconds", wanted, detail);
         return Err(ApiError::invalid(
             "authentication.k8s.io",
@@ -275,6 +280,15 @@ mod tests {
             400
         );
         assert!(check_account("root", &json!({"kind": "Secret"}), Some(&json!({}))).is_ok());
+    }
+
+    #[test]
+    fn an_expiry_may_be_2_to_the_32_seconds_and_no_more() {
+        let code = |seconds: u64| {
+            let answer = answer(&json!({"expirationSeconds": seconds}), None);
+            answer.err().map(|error| error.code)
+        };
+        assert_eq!([1 << 32, (1 << 32) + 1].map(code), [None, Some(422)]);
     }
 
     #[test]

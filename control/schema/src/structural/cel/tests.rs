@@ -198,6 +198,23 @@ fn a_long_rule_on_a_large_schema_is_estimated_at_once() {
 }
 
 #[test]
+fn a_part_of_a_url_is_no_longer_than_the_url() {
+    let schema = json!({"type": "string", "maxLength": 100});
+    let schema = crate::structural::Schema::parse(&schema).unwrap();
+    let variables = [("self", Type::of(&schema, false).unwrap())];
+
+    for part in ["getHost", "getEscapedPath"] {
+        let rule = format!("url(self).{part}().matches('^[a-z]+$')");
+        let compiled = Program::compile(&rule, &variables, Place::Validation).unwrap();
+        let cost = compiled.estimated_cost(Object {
+            schema: &schema,
+            is_resource: false,
+        });
+        assert!(cost < 1_000, "{part}: {cost}");
+    }
+}
+
+#[test]
 fn the_errors_of_an_expression_have_a_limited_size() {
     let many = run(&vec!["a"; 10_000].join(" || ")).unwrap_err();
     assert!(many.len() < 10_000 && many.ends_with("\n9900 more errors were truncated"));

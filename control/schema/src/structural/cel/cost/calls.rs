@@ -217,6 +217,11 @@ fn of_kubernetes<'s>(function: &str, args: &[Argument<'_, 's>]) -> Option<Estima
 
     Some(match (function, args) {
         ("url", [text]) => Estimate::sized(parse(text), text.size()),
+        ("getScheme" | "getHostname" | "getHost" | "getPort" | "getQuery", [url]) => {
+            Estimate::sized(1, url.size())
+        }
+        // Each byte may become `%XX`.
+        ("getEscapedPath", [url]) => Estimate::sized(1, url.size().saturating_mul(3)),
         ("ip", [cidr]) if matches!(cidr.type_, Type::Kubernetes(_)) => Estimate::costing(1),
         (
             "ip" | "isIP" | "cidr" | "isCIDR" | "quantity" | "isQuantity" | "semver" | "isSemver",
