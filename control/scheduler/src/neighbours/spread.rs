@@ -53,8 +53,6 @@ impl Constraint {
                 .extend(same);
         }
         let selector = selector.and_then(LabelSelector::of_object);
-        // Upstream counts no pods for an empty selector, so the constraint holds everywhere.
-        let selector = selector.filter(|selector| !selector.is_empty());
 
         let is = |policy: &Option<String>, wanted: &str| policy.as_deref() == Some(wanted);
         Self {

@@ -198,6 +198,21 @@ fn pods_are_spread_evenly() {
 }
 
 #[test]
+fn an_empty_selector_spreads_all_pods_of_the_namespace() {
+    check(
+        "
+        node a zone=a
+        node b zone=b taint=closed
+        pod old app=db on=a
+        pod new; spread * per zone
+        ",
+        expect![[r#"
+            new: 0/2 nodes are available: 1 node(s) didn't match pod topology spread constraints, 1 node(s) had untolerated taint(s).
+        "#]],
+    );
+}
+
+#[test]
 fn tainted_nodes_count_unless_the_constraint_says_otherwise() {
     check(
         "

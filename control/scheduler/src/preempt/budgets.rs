@@ -23,8 +23,7 @@ impl<'a> Budgets<'a> {
                 .spec
                 .as_ref()
                 .and_then(|spec| LabelSelector::of_object(spec.selector.as_ref()?));
-            // Unlike for evictions, an empty selector protects no pod.
-            if let Some(selector) = selector.filter(|selector| !selector.is_empty()) {
+            if let Some(selector) = selector {
                 budgets
                     .entry(budget.namespace())
                     .or_default()

@@ -73,6 +73,23 @@ fn protected_pods_are_spared_if_possible() {
 }
 
 #[test]
+fn a_budget_with_an_empty_selector_protects_its_whole_namespace() {
+    check(
+        "
+        node a cpu=4
+        node b cpu=4
+        budget shop/all allows=0
+        pod shop/web cpu=4 on=a
+        pod batch priority=3 cpu=4 on=b
+        pod urgent priority=9 cpu=4
+        ",
+        expect![[r#"
+            urgent: b, once it is without batch
+        "#]],
+    );
+}
+
+#[test]
 fn reasons_tell_why_preemption_does_not_help() {
     check(
         "
