@@ -179,12 +179,11 @@ fn deadline(
     taint: &DeviceTaint,
     source: &impl Object,
 ) -> Option<Timestamp> {
-    // As upstream, a toleration without an effect gets a pod scheduled, but does not keep it.
     let seconds = device
         .tolerations
         .iter()
         .flatten()
-        .filter(|it| it.effect.as_deref() == Some(NO_EXECUTE) && devices::tolerates(it, taint))
+        .filter(|it| devices::tolerates(it, taint))
         .map(|toleration| toleration.toleration_seconds);
     // `None` is the least, so a toleration without a limit wins.
     let tolerated_s = seconds.min().unwrap_or(Some(0))?;

@@ -205,6 +205,19 @@ fn only_a_current_no_execute_taint_on_its_own_device_evicts_a_pod() {
 }
 
 #[test]
+fn a_toleration_without_an_effect_keeps_the_pod() {
+    for (effect, is_evicted) in [(None, false), (Some("NoSchedule"), true)] {
+        let mut claim = claim(json!({}));
+        claim["status"]["allocation"]["devices"]["results"][0]["tolerations"] =
+            json!([{"operator": "Exists", "effect": effect}]);
+
+        let cluster = Cluster::default().with([pod(json!({})), claim, slice(1, "NoExecute")]);
+        let plan = plan(&DeviceEvictions, &cluster, "p");
+        assert_eq!(!plan.batches.is_empty(), is_evicted, "{effect:?}");
+    }
+}
+
+#[test]
 fn the_shortest_toleration_counts_unless_one_has_no_limit() {
     for (seconds, wake_at) in [
         ([Some(60), Some(30)], Some(at(20))),

@@ -1,7 +1,8 @@
 //! What a StatefulSet does next: fill gaps, scale down, then replace pods of old revisions.
 //!
 //! With `OrderedReady`, each step waits until all pods before it are available. With `Parallel`,
-//! only the replacement of old pods is limited. With `Recreate`, all old pods go first.
+//! scaling down comes first, and only the replacement of old pods is limited. With `Recreate`, all
+//! old pods go first.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -53,35 +54,41 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
         .copied()
         .collect();
 
-    let (mut batches, may_go_on) = fill_all(view, &slots, is_ordered);
+    // The claims get their new owners before the surplus pods are deleted.
+    let release_claims = || {
+        let steps = surplus
+            .iter()
+            .flat_map(|(ordinal, pod)| claims::retain(view, pod, *ordinal, false));
+        steps.collect()
+    };
+
+    let mut batches = Vec::new();
+    if !is_ordered {
+        // Surplus pods may hold the quota that the missing ones need.
+        batches.push(release_claims());
+        let deletions = surplus.iter().filter(|(_, pod)| !pod.is_terminating());
+        batches.extend(concurrently(deletions.map(|(_, pod)| delete(view, pod))));
+    }
+
+    let (filling, may_go_on) = fill_all(view, &slots, is_ordered);
+    batches.extend(filling);
     if !may_go_on {
         return batches;
     }
 
-    // The claims get their new owners before the surplus pods are deleted.
-    batches.push(
-        surplus
+    if is_ordered && let Some((_, last)) = surplus.first() {
+        batches.push(release_claims());
+        let first_unavailable = surplus
             .iter()
-            .flat_map(|(ordinal, pod)| claims::retain(view, pod, *ordinal, false))
-            .collect(),
-    );
-    if is_ordered {
-        if let Some((_, last)) = surplus.first() {
-            let first_unavailable = surplus
-                .iter()
-                .rev()
-                .find(|(_, pod)| !is_up(view, pod))
-                .map(|(_, pod)| pod.name());
-            // As upstream, an unavailable pod goes only if no surplus pod before it is down too.
-            let is_blocked = !view.is_available(last) && first_unavailable != Some(last.name());
-            if !last.is_terminating() && !is_blocked {
-                batches.extend(delete(view, last));
-            }
-            return batches;
+            .rev()
+            .find(|(_, pod)| !is_up(view, pod))
+            .map(|(_, pod)| pod.name());
+        // As upstream, an unavailable pod goes only if no surplus pod before it is down too.
+        let is_blocked = !view.is_available(last) && first_unavailable != Some(last.name());
+        if !last.is_terminating() && !is_blocked {
+            batches.extend(delete(view, last));
         }
-    } else {
-        let deletions = surplus.iter().filter(|(_, pod)| !pod.is_terminating());
-        batches.extend(concurrently(deletions.map(|(_, pod)| delete(view, pod))));
+        return batches;
     }
 
     batches.extend(
@@ -222,15 +229,16 @@ fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], is_ordered: bool) -> Vec<&'
 
     let strategy = view.set.spec.update_strategy.as_ref();
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
-    let total = i64::from(view.set.spec.replicas.unwrap_or(1));
+    let partition = i64::from(rolling.and_then(|rolling| rolling.partition).unwrap_or(0));
+    let first = identity::start(view.set) + partition;
+
+    // Pods below the partition are not updated, so they neither use the budget nor add to it.
+    let total = (i64::from(view.set.spec.replicas.unwrap_or(1)) - partition).max(0);
     let limit = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
     let limit = pods::part_of(limit, total, false).max(1);
-    let first = identity::start(view.set)
-        + i64::from(rolling.and_then(|rolling| rolling.partition).unwrap_or(0));
-
     let up = slots
         .iter()
-        .filter(|(_, pod)| pod.is_some_and(|pod| is_up(view, pod)))
+        .filter(|(ordinal, pod)| *ordinal >= first && pod.is_some_and(|pod| is_up(view, pod)))
         .count();
     let unavailable = usize::try_from(total).unwrap_or(0).saturating_sub(up);
     let budget = usize::try_from(limit)

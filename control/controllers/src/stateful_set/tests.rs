@@ -459,3 +459,26 @@ fn a_parallel_set_creates_pods_in_growing_batches() {
     let sizes: Vec<_> = plan.batches.iter().map(Vec::len).collect();
     assert_eq!(sizes, [1, 4, 2], "the ordinals 2, 3 to 6, and the rest");
 }
+
+#[test]
+fn a_parallel_set_deletes_surplus_pods_before_it_creates_missing_ones() {
+    let spec = json!({"podManagementPolicy": "Parallel", "replicas": 1, "ordinals": {"start": 1}});
+    let mut simulation = Simulation::new([set(&spec)]);
+    settle(&mut simulation);
+
+    simulation.edit(&KIND, &key(), &json!({"spec": {"ordinals": {"start": 0}}}));
+    assert_eq!(settle(&mut simulation), "delete Pod db-1\ncreate Pod db-0");
+}
+
+#[test]
+fn an_unready_pod_below_the_partition_does_not_stop_a_parallel_update() {
+    let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 2}});
+    let spec = json!({"podManagementPolicy": "Parallel", "updateStrategy": strategy});
+    let mut simulation = Simulation::new([set(&spec)]);
+    settle(&mut simulation);
+
+    let unready = json!({"status": {"conditions": null}});
+    simulation.edit(&Resource::POD, &Key::new("a", "db-0"), &unready);
+    change_image(&mut simulation, "two");
+    assert_eq!(settle(&mut simulation), "delete Pod db-2\ncreate Pod db-2");
+}
