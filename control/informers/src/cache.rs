@@ -147,6 +147,8 @@ impl<K: Object> ObjectCache<K> {
             }
         }
 
+        self.forget_removals(&listing);
+
         let mut changes = Vec::new();
         for object in &lost {
             changes.extend(self.delete(object));
@@ -155,6 +157,22 @@ impl<K: Object> ObjectCache<K> {
             changes.append(&mut self.upsert(Arc::clone(listing.at(*slot))));
         }
         changes
+    }
+
+    /// The watch after a list reports no deletion that came before the list.
+    fn forget_removals(&mut self, listing: &Objects<K>) {
+        if self.removed_locally.is_empty() {
+            return;
+        }
+
+        let listed = listing.slots().values().map(|slot| listing.at(*slot).uid());
+        let written = self.unconfirmed.values().map(|(uid, _)| uid.as_str());
+        let expected: HashSet<&str> = listed.chain(written).collect();
+
+        let is_gone = |uid: &String| !expected.contains(uid.as_str());
+        for uid in self.removed_locally.extract_if(is_gone) {
+            self.deleted.insert(uid.into());
+        }
     }
 
     fn upsert(&mut self, object: Arc<K>) -> Vec<Change<K>> {

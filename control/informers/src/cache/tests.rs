@@ -67,6 +67,23 @@ fn a_write_is_visible_at_once_and_not_undone_by_older_events() {
 }
 
 #[test]
+fn a_list_ends_the_wait_for_the_deletions_that_came_before_it() {
+    let mut cache = cache();
+    for (name, uid) in [("gone", "1"), ("listed", "2")] {
+        cache.feed(WatchEvent::Apply(pod(name, uid, 1)));
+        cache.record_removal(&Key::new("default", name), uid);
+    }
+
+    cache.feed(WatchEvent::Init);
+    cache.feed(WatchEvent::InitApply(pod("listed", "2", 1)));
+    cache.feed(WatchEvent::InitDone);
+    assert_eq!(cache.removed_locally, HashSet::from(["2".to_owned()]));
+
+    cache.record_write(pod("gone", "1", 2), at(0));
+    assert!(cache.is_empty());
+}
+
+#[test]
 fn a_late_event_does_not_restore_an_object_we_removed() {
     let mut cache = cache();
     cache.feed(WatchEvent::Apply(pod("a", "1", 1)));
