@@ -159,6 +159,11 @@ pub fn resolv_conf(
         _ => parse(&node.resolv_conf),
     };
 
+    // The zone of an address such as `fe80::1%3` is an interface of the node.
+    if !host_network {
+        resolver.nameservers.retain(|server| !server.contains('%'));
+    }
+
     if let Some(config) = &spec.dns_config {
         append_new(
             &mut resolver.nameservers,
@@ -314,6 +319,19 @@ mod tests {
                 .into(),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".into(),
+        }
+    }
+
+    #[test]
+    fn only_a_pod_on_the_nodes_network_inherits_a_scoped_name_server() {
+        let mut node = node();
+        node.resolv_conf += "nameserver fe80::1%3\n";
+
+        for host_network in [false, true] {
+            let spec = spec(json!({"dnsPolicy": "Default", "hostNetwork": host_network}));
+            let (text, _) = resolv_conf(&spec, "ns", &node, &[]);
+            assert!(text.contains("192.0.2.53"), "{text}");
+            assert_eq!(text.contains("fe80::1%3"), host_network, "{text}");
         }
     }
 

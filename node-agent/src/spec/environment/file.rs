@@ -15,14 +15,11 @@ pub(crate) fn lookup<'a>(text: &'a str, key: &str) -> Result<Option<&'a str>, Ma
                 .filter(|(name, _)| !name.contains(['\n', '=']))
                 .ok_or(Malformed)?;
             let (value, after) = quoted.split_once('\'').ok_or(Malformed)?;
-            // Only a comment may follow the closing quote.
-            if !after
-                .split(['\n', '#'])
-                .next()
-                .unwrap_or_default()
-                .trim()
-                .is_empty()
-            {
+            // Only a comment may follow the closing quote. A shell would take a `#` without a blank
+            // before it for a part of the value.
+            let trailer = after.split('\n').next().unwrap_or_default();
+            let is_comment = trailer.starts_with([' ', '\t']) && trailer.trim().starts_with('#');
+            if !trailer.trim().is_empty() && !is_comment {
                 return Err(Malformed);
             }
 
@@ -50,7 +47,7 @@ mod tests {
             ["A", "B", "C"].map(|key| lookup(text, key).unwrap()),
             [Some("$1 #\nB="), None, Some("")]
         );
-        for text in ["A=1", "A='1", "A='1'2", "B\nA='1'"] {
+        for text in ["A=1", "A='1", "A='1'2", "A='1'#2", "B\nA='1'"] {
             assert_eq!(lookup(text, "A"), Err(Malformed), "{text}");
         }
     }
