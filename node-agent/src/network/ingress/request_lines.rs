@@ -2,7 +2,7 @@
 //! hyper sees them.
 //!
 //! These are `<`, `>` and the backtick in a path, `"`, `<` and `>` in a query, and bytes that are
-//! not UTF-8. A body must never change, so the scanner follows the framing of HTTP/1. At anything
+//! not ASCII. A body must never change, so the scanner follows the framing of HTTP/1. At anything
 //! but the plainest framing it stops for good: it must not disagree with hyper about where a
 //! request starts.
 

@@ -70,10 +70,10 @@ pub(in crate::runtime) fn clone3(
     };
 
     match check(result)? {
-        0 => {
+        0 => exit_after(|| {
             run();
-            exit_now(127)
-        }
+            127
+        }),
         pid => {
             let pid = u32::try_from(pid).expect("invariant: a pid is positive");
             // SAFETY: CLONE_PIDFD stored a new descriptor that nothing else owns.
@@ -94,10 +94,14 @@ pub(in crate::runtime) fn fork(
     if check(unsafe { libc::fork() }.into())? == 0 {
         // SAFETY: SIG_DFL installs no handler.
         unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
-        // A panic must not unwind into the parent's code.
-        exit_now(std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).unwrap_or(101));
+        exit_after(run);
     }
     Ok(())
+}
+
+/// Ends a child with the result of `run`. A panic must not unwind into the parent's code.
+fn exit_after(run: impl FnOnce() -> c_int) -> ! {
+    exit_now(std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).unwrap_or(101))
 }
 
 /// Creates a sibling: a child of the caller's parent, with the caller's privileges and filters.
@@ -120,10 +124,10 @@ pub(in crate::runtime) fn clone_sibling(flags: c_int, run: impl FnOnce()) -> io:
     };
 
     match check(result)? {
-        0 => {
+        0 => exit_after(|| {
             run();
-            exit_now(127)
-        }
+            127
+        }),
         pid => Ok(i32::try_from(pid).expect("invariant: a pid is an int")),
     }
 }
