@@ -13,6 +13,7 @@ import (
 	"go/parser"
 	"go/token"
 	"io/fs"
+	"maps"
 	"os"
 	"os/exec"
 	"path"
@@ -162,6 +163,11 @@ func read(from source) {
 				}
 			}
 		}
+	}
+	// A package that has moved may leave aliases behind, and its kinds would silently vanish.
+	isStruct := func(declared *goType) bool { _, is := declared.expr.(*ast.StructType); return is }
+	if !slices.ContainsFunc(slices.Collect(maps.Values(pkg.types)), isStruct) {
+		must(0, fmt.Errorf("%s declares no struct: has the package moved?", pkg.path))
 	}
 	packages[pkg.path] = pkg
 }
