@@ -8,11 +8,13 @@
 mod create;
 mod delete;
 pub mod list;
+mod ratchet;
 pub mod table;
 mod update;
 
 use std::collections::HashSet;
 
+use crate::catalog::json_fields::drop_nulls;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::table::Table;
 use kontiki_schema::typed;
@@ -121,20 +123,6 @@ pub fn check_storable(kind: &Kind, object: &Value, old: Option<&Value>) -> Resul
     let why = |path| format!("{path} has a value that clients cannot decode");
     stored::check_types(kind.type_ref(), object)
         .map_err(|path| strict::decoding_error(&kind.gvk(), &why(path)))
-}
-
-/// Removes `null` members at any depth.
-fn drop_nulls(value: &mut Value) {
-    match value {
-        Value::Object(map) => {
-            if map.values().any(Value::is_null) {
-                map.retain(|_, member| !member.is_null());
-            }
-            map.values_mut().for_each(drop_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
-    }
 }
 
 /// Checks that a body has the kind that its path implies, and fills in missing `apiVersion` and

@@ -7,7 +7,7 @@ use kontiki_schema::typed;
 use serde_json::{Value, json};
 
 use super::create::reject_invalid;
-use super::{check_type, differ_only_in, drop_absent, prune_applied, same};
+use super::{check_type, differ_only_in, drop_absent, prune_applied, ratchet, same};
 use crate::catalog::json_fields::{items, meta, set_meta};
 use crate::catalog::{Context, Kind, Target, metadata};
 
@@ -202,7 +202,13 @@ fn validate_change(kind: &Kind, new: &Value, old: &Value, target: Target) -> Vec
         kind.type_ref().omit_empty(object);
         kind.type_ref().complete(object);
     }
-    kind.strategy.validate_change(&both[0], &both[1], target)
+    let [new, old] = &mut both;
+    let mut errors = kind.strategy.validate_change(new, old, target);
+
+    set_defaults(kind, old, Target::Main);
+    let old_errors = kind.strategy.validate_change(old, old, target);
+    ratchet::forgive(&mut errors, &old_errors, new, old);
+    errors
 }
 
 fn check_resource_version(

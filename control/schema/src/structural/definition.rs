@@ -117,17 +117,18 @@ pub fn validate_definition(definition: &Value, old: Option<&Value>) -> Vec<Field
     check_stored_versions(definition, &mut errors);
     approval::check(definition, old, &mut errors);
 
-    // A definition that has it already may keep it.
-    if spec.preserve_unknown_fields()
-        && !old.is_some_and(|old| old.spec().preserve_unknown_fields())
-    {
+    if spec.preserve_unknown_fields() {
         let mut versions = spec.versions().iter();
         if versions.any(|version| has_defaults(version.schema().open_apiv3_schema())) {
             let why = "must be false in order to use defaults in the schema";
             errors.push(invalid("spec.preserveUnknownFields", true, why));
         }
-        let why = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
-        errors.push(invalid("spec.preserveUnknownFields", true, why));
+
+        // A definition that has it already may keep it.
+        if !old.is_some_and(|old| old.spec().preserve_unknown_fields()) {
+            let why = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
+            errors.push(invalid("spec.preserveUnknownFields", true, why));
+        }
     }
     errors
 }

@@ -5,6 +5,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::apps_v1;
 use serde_json::Value;
 
+use crate::catalog::json_fields::{drop_nulls, keep_field};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, name_cell};
 
 static COLUMNS: [Column; 4] = [
@@ -22,6 +23,16 @@ pub(crate) struct ControllerRevision;
 
 impl Strategy for ControllerRevision {
     fn prepare_for_create(&self, _object: &mut Value, _ctx: &Context) {}
+
+    /// The nulls of a request are dropped, but a revision of Kubernetes before 1.34 has some. Its
+    /// `data` must stay as it is, because kube-controller-manager compares the bytes.
+    fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        let mut data = old["data"].clone();
+        drop_nulls(&mut data);
+        if new["data"] == data {
+            keep_field(new, old, "data");
+        }
+    }
 
     fn has_generation(&self) -> bool {
         false

@@ -12,8 +12,28 @@ use crate::structural::prune::is_type_or_metadata;
 use crate::structural::schema::{Props, Schema};
 use crate::typed::apiextensions_v1 as v1;
 
+/// Whether a schema has to be structural.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Structure {
+    Required,
+    Optional,
+}
+
+/// An absent schema counts as structural.
+pub(super) fn is_structural(schema: &Value) -> bool {
+    schema.as_object().map(Props).is_none_or(|props| {
+        Schema::parse(schema).is_ok() && structure::check(props, &Path::Root).is_empty()
+    })
+}
+
 /// `path` is that of the schema, `spec.validation.openAPIV3Schema`.
-pub(super) fn check(schema: &Value, has_status: bool, path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn check(
+    schema: &Value,
+    has_status: bool,
+    needed: Structure,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let Some(props) = schema.as_object().map(Props) else {
         return;
     };
@@ -32,7 +52,7 @@ pub(super) fn check(schema: &Value, has_status: bool, path: &str, errors: &mut V
     }
 
     let parsed = Schema::parse(schema);
-    if parsed.is_ok() {
+    if parsed.is_ok() && needed == Structure::Required {
         let structural = structure::check(props, &path);
         let is_structural = structural.is_empty();
         errors.extend(structural);

@@ -98,3 +98,37 @@ fn an_alternative_has_no_default_even_if_it_is_empty() {
         );
     }
 }
+
+#[test]
+fn an_old_definition_starts_to_prune_only_with_a_structural_schema() {
+    let with = |preserves: bool, schema: &Value| {
+        let mut changed = definition();
+        changed["spec"]["preserveUnknownFields"] = preserves.into();
+        changed["spec"]["versions"][0]["schema"] = json!({"openAPIV3Schema": schema});
+        default_definition(&mut changed);
+        changed
+    };
+    let none = Value::Null;
+    let loose = json!({"properties": {"a": {"maximum": 1}}});
+    let looser = json!({"properties": {"a": {"maximum": 1}, "b": {}}});
+    let structural = json!({"type": "object"});
+    let defaulted =
+        json!({"type": "object", "properties": {"a": {"type": "integer", "default": 1}}});
+
+    for (old, preserves, new, is_accepted) in [
+        (&none, true, &none, true),
+        (&none, false, &none, false),
+        (&none, false, &structural, true),
+        (&loose, true, &looser, true),
+        (&loose, false, &loose, false),
+        (&structural, true, &loose, false),
+        (&structural, true, &defaulted, false),
+    ] {
+        let errors = validate_definition(&with(preserves, new), Some(&with(true, old)));
+        assert_eq!(
+            errors.is_empty(),
+            is_accepted,
+            "{old} to {preserves} {new}: {errors:?}"
+        );
+    }
+}

@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use kontiki_encodings::names::dns1035_label;
 use serde_json::Value;
 
+use super::schema::Structure;
 use super::{Spec, errors, invalid, schema};
 use crate::limits;
 use crate::status::FieldError;
@@ -19,7 +20,7 @@ type Versions<'a> = Items<'a, Version<'a>>;
 pub(super) fn check(spec: Spec<'_>, old: Option<Spec<'_>>, errors: &mut Vec<FieldError>) {
     let versions = spec.versions();
     check_names(versions, errors);
-    check_schemas(versions, old, errors);
+    check_schemas(spec, old, errors);
     for (path, version) in parts(versions, "subresources", |it| it.subresources().json()) {
         if let Some(scale) = version.subresources().scale().present() {
             check_scale(scale, &format!("{path}.scale"), errors);
@@ -115,15 +116,35 @@ fn bad_deprecation(version: Version<'_>) -> Option<String> {
     }
 }
 
-fn check_schemas(versions: Versions<'_>, old: Option<Spec<'_>>, errors: &mut Vec<FieldError>) {
+fn check_schemas(spec: Spec<'_>, old: Option<Spec<'_>>, errors: &mut Vec<FieldError>) {
+    let versions = spec.versions();
+    let prunes = !spec.preserve_unknown_fields();
+
+    // A definition that was made through `v1beta1` may go on without schemas, or with schemas that
+    // are not structural, for as long as it prunes nothing.
+    let lacks_schema = |version: Version<'_>| !version.schema().open_apiv3_schema().is_present();
+    let had_schemas = !old.is_some_and(|old| old.versions().iter().any(lacks_schema));
     for (at, version) in versions.iter().enumerate() {
-        if !version.schema().open_apiv3_schema().is_present() {
-            errors.push(FieldError::required(
-                format!("spec.versions[{at}].schema.openAPIV3Schema"),
-                "",
-            ));
+        if lacks_schema(version) && (had_schemas || (prunes && version.served())) {
+            let path = format!("spec.versions[{at}].schema.openAPIV3Schema");
+            let why = if had_schemas {
+                ""
+            } else {
+                "because otherwise all fields are pruned"
+            };
+            errors.push(FieldError::required(path, why));
         }
     }
+
+    let is_loose =
+        |version: Version<'_>| !schema::is_structural(version.schema().open_apiv3_schema().json());
+    let structure = if !prunes && old.is_some_and(|old| old.versions().iter().any(is_loose)) {
+        Structure::Optional
+    } else {
+        Structure::Required
+    };
+    // The start of pruning makes an old schema mean something else.
+    let old = old.filter(|old| old.preserve_unknown_fields() == spec.preserve_unknown_fields());
 
     let has_status = |version: Version<'_>| version.subresources().status().is_present();
     for (path, version) in parts(versions, "schema", |it| it.schema().json()) {
@@ -143,6 +164,7 @@ fn check_schemas(versions: Versions<'_>, old: Option<Spec<'_>>, errors: &mut Vec
             schema::check(
                 root.json(),
                 has_status,
+                structure,
                 &format!("{path}.openAPIV3Schema"),
                 errors,
             );

@@ -80,7 +80,7 @@ pub(crate) fn allocate(
     }
 
     if needs_node_port(core_v1::Service::of(service).spec()) {
-        node_ports(service, taken, ranges, ctx, &mut errors)?;
+        node_ports(service, taken, ranges, &available.held, ctx, &mut errors)?;
     }
 
     if errors.is_empty() {
@@ -248,6 +248,7 @@ fn node_ports(
     service: &mut Value,
     taken: Taken<'_>,
     ranges: &Ranges,
+    held: &[Claim],
     ctx: &Context,
     errors: &mut Vec<FieldError>,
 ) -> Result<(), ApiError> {
@@ -271,7 +272,9 @@ fn node_ports(
         .chain([health_check])
         .filter(|(_, number)| *number != 0)
     {
-        let detail = if !(first..=last).contains(&number) {
+        // A Service keeps its port when the range shrinks.
+        let is_held = held.contains(&Claim::NodePort(number));
+        let detail = if !(first..=last).contains(&number) && !is_held {
             format!(
                 "provided port is not in the valid range. The range of valid ports is {first}-{last}"
             )
