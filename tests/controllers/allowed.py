@@ -35,9 +35,6 @@ def comparable(title, facts):
         for count in ["currentHealthy", "desiredHealthy", "expectedPods"]:
             facts.pop(count, None)
 
-    # Deliberate.
-    facts["labels"] = [label for label in facts.get("labels", []) if label != "pod-template-generation"]
-
     # 1.34 lacks MutableSchedulingDirectivesForSuspendedJobs.
     if facts.get("Suspended") == "True JobSuspended":
         facts.pop("startTime", None)

@@ -32,6 +32,10 @@ use crate::revisions::Revisions;
 #[derive(Debug)]
 pub(crate) struct DaemonSets;
 
+/// The API server counts the changes of a template in this annotation.
+const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
+/// This label of a pod has the annotation's value at its creation.
+const GENERATION_LABEL: &str = "pod-template-generation";
 const COMPONENT: &str = "daemonset-controller";
 const KIND: Resource = Resource::DAEMON_SET;
 
@@ -123,8 +127,16 @@ impl View<'_> {
         pods::is_available(pod, self.min_ready(), self.now)
     }
 
+    /// An upgrade of Kubernetes may give the same template a second revision. Its pods then have
+    /// an old hash, and only their generation shows that they are current.
     fn is_updated(&self, pod: &Pod) -> bool {
+        let generation = self.template_generation();
         pod.label(revisions::HASH_LABEL) == Some(self.hash)
+            || (generation.is_some() && pod.label(GENERATION_LABEL) == generation)
+    }
+
+    fn template_generation(&self) -> Option<&str> {
+        self.set.annotation(GENERATION_ANNOTATION)
     }
 }
 
@@ -285,10 +297,11 @@ fn creations(cluster: &Cluster, view: &View<'_>, nodes: &[String]) -> Vec<Step> 
     let create = |(node, name): (&String, &String)| {
         let owner = object::controller_reference(&KIND, set);
         let mut pod = pods::from_template(&set.spec.template, namespace, name, owner);
-        pod.metadata
-            .labels
-            .get_or_insert_default()
-            .insert(revisions::HASH_LABEL.into(), view.hash.to_owned());
+        let labels = pod.metadata.labels.get_or_insert_default();
+        labels.insert(revisions::HASH_LABEL.into(), view.hash.to_owned());
+        if let Some(generation) = view.template_generation() {
+            labels.insert(GENERATION_LABEL.into(), generation.to_owned());
+        }
         if let Some(spec) = pod.spec.as_mut() {
             nodes::tolerate(spec);
             nodes::pin(spec, node);

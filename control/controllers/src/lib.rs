@@ -417,7 +417,8 @@ pub fn of_workloads(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
     ]
 }
 
-fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
+/// All controllers that run with this configuration.
+pub fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
     let certificates = config
         .signer
         .iter()

@@ -16,7 +16,7 @@ pub(crate) use kontiki_informers::pods::{
     ready_since, with_condition,
 };
 use kontiki_informers::resource::{Key, Resource};
-use kontiki_kinds::catalog;
+use kontiki_kinds::{catalog, verbs};
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
@@ -27,16 +27,14 @@ pub(crate) mod claims;
 pub(crate) mod names;
 
 /// Whether two pod templates differ at most in empty values, such as `readOnly: false`, or in how
-/// quantities are spelt. Any write normalises those, but stored objects may still have them.
+/// quantities are spelt. Any write normalises those, but stored objects may still have them. The
+/// revisions of Kubernetes before 1.34 have `creationTimestamp: null`.
 pub(crate) fn is_same_template(a: &Value, b: &Value) -> bool {
-    let type_ = catalog::kind("", "podtemplates")
-        .type_ref()
-        .field("template")
-        .expect("a PodTemplate has a template");
+    let kind = catalog::kind("", "podtemplates");
     let [a, b] = [a, b].map(|template| {
-        let mut template = template.clone();
-        type_.omit_empty(&mut template);
-        template
+        let mut object = json!({"template": template});
+        verbs::drop_absent(kind, &mut object);
+        object
     });
     a == b
 }

@@ -206,6 +206,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_template_of_kubernetes_1_33_is_the_same_without_its_null_timestamps() {
+        let with_metadata = |metadata: Value| {
+            let claim = json!({"volumeClaimTemplate": {"metadata": metadata, "spec": {}}});
+            json!({"metadata": metadata, "spec": {"volumes": [{"name": "v", "ephemeral": claim}]}})
+        };
+        let old = with_metadata(json!({"creationTimestamp": null, "labels": {"a": "b"}}));
+
+        let same = with_metadata(json!({"labels": {"a": "b"}}));
+        assert!(is_same_template(&old, &same));
+        let other = with_metadata(json!({"labels": {"a": "c"}}));
+        assert!(!is_same_template(&old, &other));
+    }
+
+    #[test]
     fn the_keys_of_a_revision_are_sorted() {
         let template =
             json!({"spec": {"containers": [{"name": "c", "image": "i"}]}, "metadata": {}});

@@ -121,7 +121,7 @@ pub(crate) fn node_of(pod: &Pod) -> Option<&str> {
         .iter()
         .flat_map(|term| term.match_fields.iter().flatten());
     fields
-        .find(|field| field.key == NAME_FIELD)?
+        .find(|field| field.key == NAME_FIELD && field.operator == "In")?
         .values
         .as_ref()?
         .first()

@@ -260,3 +260,14 @@ fn an_old_revision_in_use_stays_and_counts_towards_the_history_limit() {
     numbers.sort_unstable();
     assert_eq!(numbers, [1, 3]);
 }
+
+#[test]
+fn a_pod_that_avoids_a_node_is_not_meant_for_it() {
+    for (operator, node) in [("In", Some("a")), ("NotIn", None)] {
+        let field = json!({"key": "metadata.name", "operator": operator, "values": ["a"]});
+        let required = json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
+        let affinity = json!({"requiredDuringSchedulingIgnoredDuringExecution": required});
+        let pod = json!({"spec": {"containers": [], "affinity": {"nodeAffinity": affinity}}});
+        assert_eq!(nodes::node_of(&serde_json::from_value(pod).unwrap()), node);
+    }
+}
