@@ -3,8 +3,8 @@
 //!
 //! A server that joins with another value is refused. A member that restarts with one changes the
 //! setting, and the others follow at their next start; only the IPv4 network of Services can never
-//! change. A setting other than a network is forgotten when the server that gave it starts without
-//! it.
+//! change. A setting other than a network or the domain is forgotten when the server that gave it
+//! starts without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,9 @@ use serde_json::Value;
 
 use crate::storage::{Storage, StoreFailure, Written};
 
+pub const CLUSTER_DOMAIN: &str = "cluster-domain";
 pub const DISABLE: &str = "disable";
+pub const NODE_PORT_RANGE: &str = "service-node-port-range";
 pub const POD_NETWORK: &str = "pod-network";
 pub const SERVICE_NETWORK: &str = "service-network";
 
@@ -216,7 +218,7 @@ fn settle(
     }
 
     let mut record = stored.clone();
-    let is_network = |flag: &str| [POD_NETWORK, SERVICE_NETWORK].contains(&flag);
+    let is_network = |flag: &str| [CLUSTER_DOMAIN, POD_NETWORK, SERVICE_NETWORK].contains(&flag);
     record.retain(|flag, setting| {
         is_network(flag) || setting.server != server || given.contains_key(flag)
     });

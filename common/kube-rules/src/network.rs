@@ -173,10 +173,8 @@ impl std::str::FromStr for Networks {
         if !(8..=30).contains(&ipv4.prefix_length) {
             return Err("the IPv4 prefix length must be between 8 and 30");
         }
-        if ipv6.is_some_and(|ipv6| ipv6.prefix_length < 32 || ipv6.size() < ipv4.size()) {
-            return Err(
-                "the IPv6 network must be at most a /32, and at least as large as the IPv4 one",
-            );
+        if ipv6.is_some_and(|ipv6| !(32..=126).contains(&ipv6.prefix_length)) {
+            return Err("the IPv6 prefix length must be between 32 and 126");
         }
         Ok(Self { ipv4, ipv6 })
     }
@@ -210,11 +208,12 @@ mod tests {
             ("10.0.0.0/33", "must be an IPv4 network"),
             ("x/24", "must be an IPv4 network"),
             ("fd00::/64", "must be an IPv4 network"),
-            ("10.0.0.0/24,fd00::/124", "at least as large"),
+            ("10.0.0.0/24,fd00::/127", "between 32 and 126"),
         ] {
             let error = text.parse::<Networks>().unwrap_err();
             assert!(error.contains(reason), "{text}: {error}");
         }
+        assert!("10.96.0.0/12,fd00:96::/112".parse::<Networks>().is_ok());
         let networks: Networks = "10.1.2.9/24,fd00::9/64".parse().unwrap();
         assert_eq!(
             Vec::from_iter(networks.iter().map(|network| network.to_string())),

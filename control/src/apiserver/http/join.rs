@@ -31,7 +31,7 @@ use super::{HandlerResult, respond};
 use crate::apiserver::api::{Api, ObjectKey};
 use crate::apiserver::bootstrap::SERVERS;
 use crate::apiserver::revocation::records;
-use crate::cluster_settings::{self, DISABLE, Flags, conflict_of_joiner};
+use crate::cluster_settings::{self, CLUSTER_DOMAIN, DISABLE, Flags, conflict_of_joiner};
 use crate::join::client::messages::{
     AgentGrant, Authorities, JoinRequest, Machine, RenewRequest, ServerGrant, Servers,
 };
@@ -67,7 +67,8 @@ pub(super) enum MachineCall {
     Renew,
     CompareAuthorities,
     ReviewCertificate,
-    DisabledParts,
+    /// The value of one of the cluster's settings, by its flag.
+    Setting(&'static str),
     Servers,
 }
 
@@ -79,7 +80,8 @@ impl MachineCall {
             (&Method::POST, "renew") => Some(Self::Renew),
             (&Method::POST, "authority") => Some(Self::CompareAuthorities),
             (&Method::POST, "review") => Some(Self::ReviewCertificate),
-            (&Method::GET, "disabled") => Some(Self::DisabledParts),
+            (&Method::GET, "disabled") => Some(Self::Setting(DISABLE)),
+            (&Method::GET, "cluster-domain") => Some(Self::Setting(CLUSTER_DOMAIN)),
             (&Method::GET, "servers") => Some(Self::Servers),
             _ => None,
         }
@@ -104,11 +106,11 @@ impl Joins {
                     .await
             }
             MachineCall::ReviewCertificate => self.gate.review_certificate(user, body),
-            MachineCall::DisabledParts => {
+            MachineCall::Setting(flag) => {
                 node_name(user)?;
                 // From the store, because this server may not have restarted since a change.
                 let settings = cluster_settings::current(self.api.storage()).await?;
-                Ok(json(&settings.get(DISABLE).cloned().unwrap_or_default()))
+                Ok(json(&settings.get(flag).cloned().unwrap_or_default()))
             }
             MachineCall::Servers => {
                 node_name(user)?;

@@ -1,14 +1,17 @@
 //! The flags that all servers of a cluster share through the store.
 
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use kontiki_auth::authentication::token::Issuer;
-use kontiki_control::cluster_settings::{DISABLE, Flags, POD_NETWORK, SERVICE_NETWORK, text_of};
+use kontiki_control::cluster_settings::{
+    CLUSTER_DOMAIN, DISABLE, Flags, NODE_PORT_RANGE, POD_NETWORK, SERVICE_NETWORK, text_of,
+};
 use kontiki_control::server::{ControlConfig, PodNetwork};
-use kontiki_encodings::duration;
+use kontiki_encodings::{duration, names};
 use kontiki_rules::network::{Network, Networks};
 use kontiki_rules::parts::{Disabled, Part};
 
@@ -38,6 +41,14 @@ pub struct Settings {
     /// 10.96.0.0/16,fd00:96::/112 [default: 10.96.0.0/16].
     #[arg(long, value_name = "RANGE", help_heading = HEADING)]
     service_network: Option<Networks>,
+    /// Ports that Services get on all nodes. A Service keeps a port outside a new range [default:
+    /// 30000-32767].
+    #[arg(long, value_name = "FIRST-LAST", value_parser = port_range, help_heading = HEADING)]
+    service_node_port_range: Option<RangeInclusive<u16>>,
+    /// DNS domain of Services and pods. After a change, restart the node agents, and then replace
+    /// the pods [default: cluster.local].
+    #[arg(long, value_name = "DOMAIN", value_parser = domain, help_heading = HEADING)]
+    cluster_domain: Option<String>,
     /// Unused IPv4 address on the link of the servers. The leading server holds it, so kubectl
     /// reaches the cluster there whichever server fails. Not for `kontiki control`.
     #[arg(long, value_name = "IP", help_heading = HEADING)]
@@ -90,6 +101,32 @@ fn retention(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Takes kube-apiserver's forms: `30000-32767`, `30000+2767`, or a single port.
+fn port_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
+    let port = |text: &str| text.trim().parse::<u16>().ok();
+    let (first, last) = match (text.split_once('-'), text.split_once('+')) {
+        (Some((first, last)), _) => (port(first), port(last)),
+        (None, Some((first, more))) => {
+            let last = port(first).zip(port(more));
+            (
+                port(first),
+                last.and_then(|(first, more)| first.checked_add(more)),
+            )
+        }
+        (None, None) => (port(text), port(text)),
+    };
+
+    match first.zip(last) {
+        Some((first, last)) if 0 < first && first <= last => Ok(first..=last),
+        _ => Err("must be two ports from 1 to 65535, the lower one first, such as 30000-32767"),
+    }
+}
+
+fn domain(text: &str) -> Result<String, String> {
+    let domain = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+    names::dns1123_subdomain(&domain).map_or(Ok(domain), Err)
+}
+
 fn ipv4_network(text: &str) -> Result<Network, &'static str> {
     Network::parse(text)
         .filter(|network| network.first().is_ipv4())
@@ -107,6 +144,7 @@ impl Settings {
             .join(",");
         let disabled: Disabled = self.disable.iter().copied().collect();
         let joined = |items: &[String]| Some(items.join(",")).filter(|text| !text.is_empty());
+        let node_ports = self.service_node_port_range.as_ref();
         let all = [
             (
                 DISABLE,
@@ -117,6 +155,11 @@ impl Settings {
                 self.pod_network.map(|network| text_of(network.0)),
             ),
             (SERVICE_NETWORK, self.service_network.map(text_of)),
+            (
+                NODE_PORT_RANGE,
+                node_ports.map(|ports| format!("{}-{}", ports.start(), ports.end())),
+            ),
+            (CLUSTER_DOMAIN, self.cluster_domain.clone()),
             (
                 API_ADDRESS,
                 self.api_address.map(|address| address.to_string()),
@@ -196,6 +239,15 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
             .map_err(|reason| format!("--{API_ADDRESS} {address} {reason}"))?;
     }
 
+    if let Some(text) = flags.get(NODE_PORT_RANGE) {
+        config.ranges.node_ports = port_range(text).map_err(|_| invalid(NODE_PORT_RANGE))?;
+    }
+    if let Some(domain) = flags.get(CLUSTER_DOMAIN) {
+        config
+            .names
+            .push(format!("kubernetes.default.svc.{domain}"));
+    }
+
     config.controllers.load_balancer_pool = pool;
     config.controllers.node_grace = grace;
     config.controllers.force_remove_after = Some(grace);
@@ -253,4 +305,20 @@ fn parse<T: FromStr>(flags: &Flags, flag: &str) -> Result<Option<T>, String> {
 
 fn invalid(flag: &str) -> String {
     format!("the cluster's --{flag} cannot be read: give the flag")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_of_ports_has_the_forms_of_kube_apiserver() {
+        assert_eq!(port_range("80-32767"), Ok(80..=32_767));
+        assert_eq!(port_range("30000+100"), Ok(30_000..=30_100));
+        assert_eq!(port_range("443"), Ok(443..=443));
+
+        for text in ["", "0-5", "9-8", "1-65536", "65535+1", "a-b", "1-2-3"] {
+            assert!(port_range(text).is_err(), "{text}");
+        }
+    }
 }
