@@ -2,6 +2,7 @@
 //! data directory.
 
 use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -285,11 +286,17 @@ pub fn holder(data_dir: &Path) -> Option<Pid> {
         return None;
     }
 
+    let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    let own = inode(&dir)?;
     let holds = |process: &Path, fd: std::fs::DirEntry| {
         let details = || {
             std::fs::read_to_string(process.join("fdinfo").join(fd.file_name())).unwrap_or_default()
         };
-        std::fs::read_link(fd.path()).is_ok_and(|link| link == dir) && details().contains("FLOCK")
+        // Another mount namespace may have another directory at this path. The path is compared
+        // first all the same, because `stat` may hang on another process's share.
+        std::fs::read_link(fd.path()).is_ok_and(|link| link == dir)
+            && inode(&fd.path()) == Some(own)
+            && details().contains("FLOCK")
     };
     std::fs::read_dir("/proc")
         .ok()?

@@ -28,16 +28,16 @@ use crate::check;
 pub use crate::client::access::ClusterAccess;
 use crate::client::known_cluster::KnownCluster;
 use crate::client::recorder::Note;
-use crate::client::{disabled, failover, recorder};
+use crate::client::{failover, recorder, settings};
 use crate::config::Mode;
 pub use crate::config::{AgentConfig, CapacityOverrides, PodLimits};
 use crate::device::Devices;
 pub use crate::error::AgentError;
-use crate::health::feed_watchdog;
+use crate::health::{self, feed_watchdog};
 use crate::image::Images;
 use crate::io::files::Files;
-use crate::io::machine;
 pub use crate::io::machine::is_shutting_down;
+use crate::io::{file_system, machine, noswap};
 use crate::kubelet_api::KubeletApi;
 use crate::kubelet_api::access::Reviewer;
 use crate::kubelet_api::self_test::SelfTest;
@@ -57,7 +57,7 @@ use crate::node::usage::driver::UsageMonitor;
 use crate::node::volume_keeper::VolumeKeeper;
 use crate::node::{holder, reporter, volume_sizes};
 use crate::pod::driver::api::KubeApi;
-use crate::pod::driver::context::Context;
+use crate::pod::driver::context::{Context, PodApi};
 use crate::pod::driver::pod_table::PodTable;
 use crate::pod::driver::{pods, start, static_pods, volumes};
 use crate::pod::machine::{Restored, RestoredContainer, RestoredState};
@@ -100,6 +100,15 @@ pub fn run(
         let client = client.map_err(|error| AgentError::Client(Box::new(error)))?;
 
         let runtime = open_runtime(&config).await?;
+        if let Err(error) = noswap::mount_volumes(&config.run_dir)
+            && machine::has_swap()
+        {
+            tracing::warn!(%error, "Secrets and tokens can reach swap");
+        }
+        if let Some(obstacle) = file_system::obstacle_of_agent(&config.data_dir) {
+            runtime.health().fails(health::Part::Storage, obstacle);
+        }
+
         runtime.limit_pids_of_pods(reporter::pids_of_pods(&config))?;
         runtime.weigh_pods(reporter::allocatable(&config).cpu_milli.unsigned_abs());
         for warning in runtime.warnings() {
@@ -262,11 +271,7 @@ impl Agent {
             recorder.clone(),
             pod_table.clone(),
         ));
-        let self_test = Arc::new(SelfTest::new(
-            self.runtime.clone(),
-            files.scratch_dir(),
-            config.cluster_domain.clone(),
-        ));
+        let self_test = Arc::new(SelfTest::new(self.runtime.clone(), files.scratch_dir()));
         let server = KubeletApi::bind(
             config.listen,
             access,
@@ -312,8 +317,12 @@ impl Agent {
 
         let services = Arc::new(Services::default());
         let (pod_rules, own_pods, host_ports) = PodRules::new();
-        let api = KubeApi::new(self.client.clone(), services.clone(), recorder.clone());
-        let context = self.context(Arc::new(api), pod_table.clone(), pod_rules)?;
+        let api: Arc<dyn PodApi> = Arc::new(KubeApi::new(
+            self.client.clone(),
+            services.clone(),
+            recorder.clone(),
+        ));
+        let csi = self.open_csi(api.clone())?;
 
         let predecessor = Predecessor::find(&config.run_dir).await;
         let lease = OnceLock::new();
@@ -330,7 +339,13 @@ impl Agent {
             let lease = lease.get_or_init(|| Arc::new(acquired)).clone();
 
             let pods = async {
-                let disabled = disabled::fetch(&self.client).await;
+                let (disabled, domain) = tokio::join!(
+                    settings::fetch_disabled(&self.client),
+                    settings::fetch_domain(&self.client)
+                );
+                let domain = domain.unwrap_or_else(|| config.cluster_domain.clone());
+                let context = self.context(api, csi, pod_table.clone(), pod_rules, &domain);
+
                 let (host, damage) = Host::watch(config, self.runtime.clone());
                 let range = self.set_up_network(&node, &reports.routes).await;
                 range.inspect(|range| host.choose_mtu(*range));
@@ -340,6 +355,7 @@ impl Agent {
                     node: &node,
                     ranges: range,
                     disabled: &disabled,
+                    domain: &domain,
                     services: &services,
                     recorder: &recorder,
                     self_test: &self_test,
@@ -347,6 +363,8 @@ impl Agent {
                 };
                 tokio::join!(
                     Box::pin(pods.run(self.client.clone(), &config.node_name, events)),
+                    Box::pin(volume_sizes::follow(&self.client, &context, &recorder)),
+                    Box::pin(context.csi.follow_drivers(&recorder, &self.devices)),
                     policies::driver::follow(
                         self.client.clone(),
                         config,
@@ -377,8 +395,6 @@ impl Agent {
                 Box::pin(self.runtime.keep_checking()),
                 evictor.run(),
                 Box::pin(volume_keeper.keep_sweeping()),
-                Box::pin(volume_sizes::follow(&self.client, &context, &recorder)),
-                Box::pin(context.csi.follow_drivers(&recorder, &self.devices)),
                 Box::pin(self.devices.serve()),
                 Box::pin(self.devices.claims.serve(&self.client, &config.node_name)),
                 Box::pin(self.devices.serve_pod_resources({
@@ -423,38 +439,37 @@ impl Agent {
         holder::await_vacancy(&self.client, &self.config, on_alive).await;
     }
 
-    fn context(
-        &self,
-        api: Arc<KubeApi>,
-        pod_table: Arc<PodTable>,
-        pod_rules: PodRules,
-    ) -> Result<Arc<Context>, AgentError> {
+    fn open_csi(&self, api: Arc<dyn PodApi>) -> Result<Csi, AgentError> {
         let files = self.config.files();
-        let csi = Csi::open(
-            self.client.clone(),
-            api.clone(),
-            &self.config.node_name,
-            &files,
-        )
-        .map_err(|source| AgentError::Io {
+        let opened = Csi::open(self.client.clone(), api, &self.config.node_name, &files);
+        opened.map_err(|source| AgentError::Io {
             what: files.csi_records().display().to_string(),
             source,
-        })?;
+        })
+    }
 
-        Ok(Arc::new(Context {
+    fn context(
+        &self,
+        api: Arc<dyn PodApi>,
+        csi: Csi,
+        pod_table: Arc<PodTable>,
+        pod_rules: PodRules,
+        domain: &str,
+    ) -> Arc<Context> {
+        Arc::new(Context {
             api,
             images: self.images.clone(),
             containers: Arc::new(self.runtime.clone()),
             csi,
             devices: self.devices.clone(),
-            files,
-            names: self.names(),
+            files: self.config.files(),
+            names: self.names(domain),
             host_ips: vec![self.config.internal_address().to_string()],
             allocatable: reporter::allocatable(&self.config),
             pod_limits: self.config.pod_limits,
             pod_table,
             pod_rules,
-        }))
+        })
     }
 
     /// Ends at `shutdown`, or it would replace the pods that are being stopped.
@@ -486,7 +501,7 @@ impl Agent {
         }
     }
 
-    fn names(&self) -> NodeNames {
+    fn names(&self, domain: &str) -> NodeNames {
         NodeNames {
             hostname: rustix::system::uname()
                 .nodename()
@@ -503,7 +518,7 @@ impl Agent {
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
-            cluster_domain: self.config.cluster_domain.clone(),
+            cluster_domain: domain.to_owned(),
         }
     }
 

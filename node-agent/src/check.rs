@@ -9,6 +9,7 @@ use std::fmt;
 use std::path::Path;
 
 use self::facts::{Facts, Firewall, MissingModules, Port, SELINUX_WAIVER, SeLinux};
+use crate::io::file_system::{REMEDY, TMPFS, describe_obstacle};
 use crate::io::machine::kernel_version;
 use crate::runtime::network::tunnels::{VXLAN_PORT, WIREGUARD_PORT};
 
@@ -185,16 +186,13 @@ fn firewall(facts: &Facts) -> Vec<Finding> {
 }
 
 fn file_system(facts: &Facts) -> Option<Finding> {
-    let directory = facts.data_dir.display();
-    let kind = facts.file_system?;
-    let remedy = "Choose a --data-dir on a local disk, such as ext4 or XFS";
-    Some(match kind {
-        "tmpfs" => warning(format!(
-            "{directory} is on tmpfs, so a reboot loses all data. {remedy}"
+    let directory = &facts.data_dir;
+    Some(match facts.file_system? {
+        TMPFS => warning(format!(
+            "{} is on tmpfs, so a reboot loses all data. Choose a --data-dir on a local disk, such as ext4 or XFS",
+            directory.display()
         )),
-        _ => error(format!(
-            "{directory} is on {kind}, which cannot hold the writable layers of containers. {remedy}"
-        )),
+        kind => error(format!("{}. {REMEDY}", describe_obstacle(directory, kind))),
     })
 }
 
@@ -242,7 +240,7 @@ mod tests {
             warning: the memory controller is missing, so its limits are not enforced. Boot with cgroup_enable=memory; in a container, delegate it
             warning: TCP port 80 is in use, but the Ingress proxy needs it. Unless Kontiki has it, stop its program or set --ingress-http-address
             warning: the firewall may keep out the cluster's other machines. Run: ufw allow 6443,2380,10250/tcp; ufw allow 8472,51820/udp
-            error: /data is on NFS, which cannot hold the writable layers of containers. Choose a --data-dir on a local disk, such as ext4 or XFS
+            error: /data is on NFS, which cannot hold the writable layers of containers. Stop Kontiki, move its --data-dir to ext4 or XFS, such as a volume of Docker, and name the new place
         "]]
         .assert_eq(&findings(&bad));
     }

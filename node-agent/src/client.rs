@@ -2,11 +2,11 @@
 
 pub(crate) mod access;
 pub(crate) mod api_backoff;
-pub(crate) mod disabled;
 pub(crate) mod failover;
 pub(crate) mod known_cluster;
 pub(crate) mod outage;
 pub(crate) mod pod_api;
 pub(crate) mod recorder;
 mod resumption;
+pub(crate) mod settings;
 pub(crate) mod watch;

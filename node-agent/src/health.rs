@@ -45,6 +45,8 @@ pub(crate) enum Part {
     Runtime,
     /// The shims of running pods.
     Shims,
+    /// The file system of the containers' writable layers.
+    Storage,
     ServiceRules,
     PolicyRules,
 }
@@ -169,6 +171,7 @@ impl fmt::Display for Part {
             Self::Dns => "cluster DNS",
             Self::Runtime => "the container runtime",
             Self::Shims => "a pod's shim",
+            Self::Storage => "the storage of containers",
             Self::ServiceRules => "the routing of Services",
             Self::PolicyRules => "the enforcement of NetworkPolicies",
         })

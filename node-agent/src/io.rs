@@ -9,12 +9,14 @@
 pub(crate) mod clock;
 pub(crate) mod confined;
 pub mod directory;
+pub mod file_system;
 pub mod files;
 pub(crate) mod grpc;
 pub(crate) mod grpc_server;
 pub mod id_map;
 mod log_links;
 pub(crate) mod machine;
+pub(crate) mod noswap;
 pub mod removal;
 pub(crate) mod start_records;
 pub(crate) mod walk;

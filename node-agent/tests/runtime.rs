@@ -243,6 +243,26 @@ fn volumes_are_mounted_and_confined() {
     });
 }
 
+#[test]
+fn a_termination_message_in_a_read_only_volume_names_its_field() {
+    on_a_node(|node| async move {
+        let volume = node.directory.join("volume");
+        std::fs::create_dir(&volume).unwrap();
+        let mut plan = node.container("p6b", &["true"]);
+        plan.mounts = vec![bind(&volume, "/data")];
+        plan.mounts[0].read_only = true;
+        plan.termination_log = Some(TerminationLog {
+            host_path: node.directory.join("termination"),
+            container_path: "/data/end".into(),
+        });
+
+        node.create(sandbox("p6b")).await;
+        let message = node.start_error("p6b", plan).await.message;
+
+        assert!(message.contains("terminationMessagePath"), "{message}");
+    });
+}
+
 /// Includes the parents of mount points and of the working directory, whatever the shim's umask.
 #[test]
 fn created_directories_are_accessible_to_the_containers_user() {

@@ -75,6 +75,7 @@ def by_section(source: Source) -> dict[str, set[str]]:
         names[section] = {flag for pattern in patterns for flag in flags(source.read(pattern))} - shared
 
     kubelet = source.read("kubelet/config/v1beta1/types.go")
+    proxy = source.read("kube-proxy/config/v1alpha1/types.go")
     scheduler = source.read("kube-scheduler/config/v1/types*.go")
     plugins = source.read("kubernetes/pkg/scheduler/apis/config/v1/default_plugins.go")
     controllers = source.read("kubernetes/cmd/kube-controller-manager/names/controller_names.go")
@@ -82,6 +83,7 @@ def by_section(source: Source) -> dict[str, set[str]]:
 
     return names | {
         "KubeletConfiguration": fields(kubelet, "KubeletConfiguration"),
+        "KubeProxyConfiguration": fields(proxy, "KubeProxyConfiguration"),
         "KubeSchedulerConfiguration": fields(scheduler, "KubeSchedulerConfiguration") | plugin_arguments(scheduler),
         "scheduler plugins": set(re.findall(r"Name: names\.(\w+)", plugins)),
         "controllers": set(re.findall(r'= "([\w-]+)"', controllers)),

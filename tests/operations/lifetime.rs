@@ -332,3 +332,23 @@ impl Cluster {
         first.succeed("kontiki reset --yes");
     }
 }
+
+#[test]
+fn a_lock_leads_to_the_holder_of_this_directory_and_not_of_its_path() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let host = Machine::boot(&mut network, dir.path(), "host");
+    // As in a container, the path is the same. The lower process ID is found first.
+    host.spawn(
+        "neighbour",
+        "unshare --mount sh -ec 'mount -t tmpfs tmpfs /var/lib; mkdir -p /var/lib/kontiki/server; \
+         exec flock --no-fork /var/lib/kontiki/server sh -c \"touch locked; exec sleep 1000\"'",
+    );
+    host.succeed("until test -e locked; do sleep 0.05; done");
+    host.create_cluster("");
+
+    host.succeed("kontiki reset --server --yes");
+
+    assert!(host.runs("neighbour"));
+    assert!(!host.runs("server"));
+}

@@ -8,6 +8,8 @@ use std::str::FromStr;
 
 /// Where servers answer with the text of [`Disabled`].
 pub const PATH: &str = "/kontiki/v1/disabled";
+/// Where servers answer with their `--cluster-domain`, or an empty text without one.
+pub const DOMAIN_PATH: &str = "/kontiki/v1/cluster-domain";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {

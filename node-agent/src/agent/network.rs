@@ -14,7 +14,7 @@ use super::Agent;
 use crate::client::recorder::Recorder;
 use crate::config::Mode;
 use crate::health;
-use crate::kubelet_api::self_test::SelfTest;
+use crate::kubelet_api::self_test::{ClusterDns, SelfTest};
 use crate::limits::DATA_PLANE_TAKEOVER_TIMEOUT;
 use crate::network::data_plane::{Predecessor, Supervisor};
 use crate::network::desired::Desired;
@@ -37,6 +37,8 @@ pub(super) struct Network<'a> {
     /// The node's ranges of pod addresses, or `None` if the pod network could not be set up.
     pub ranges: Option<Networks>,
     pub disabled: &'a Disabled,
+    /// The cluster's DNS domain.
+    pub domain: &'a str,
     pub services: &'a Services,
     pub recorder: &'a Recorder,
     pub self_test: &'a SelfTest,
@@ -60,6 +62,7 @@ impl Network<'_> {
         let desired = Arc::new(Desired::default());
         let supervisor = Supervisor::new(
             config,
+            self.domain,
             desired.clone(),
             predecessor,
             runtime.health().clone(),
@@ -148,9 +151,10 @@ impl Network<'_> {
             .ok()?;
 
         if let Ok((udp, _)) = listener.backends() {
-            self.self_test
-                .dns
-                .get_or_init(|| (udp.address, udp.port).into());
+            self.self_test.dns.get_or_init(|| ClusterDns {
+                server: (udp.address, udp.port).into(),
+                domain: self.domain.to_owned(),
+            });
         }
         Some(listener)
     }

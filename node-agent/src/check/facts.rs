@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::mount::{FsOpenFlags, fsopen};
 
-use crate::io::{id_map, machine};
+use crate::io::{file_system, id_map, machine};
 use crate::network::routes::{Family, Network};
 use crate::network::services::kernel::ServiceRules;
 use crate::runtime::network::firewall::{BaseChain, base_chains, obstacle};
@@ -60,16 +60,6 @@ pub(super) struct MissingModules {
     /// What does not work, and the kernel's error.
     pub why: String,
 }
-
-/// File systems that are unfit for a data directory, by their numbers in linux/magic.h.
-const FILE_SYSTEMS: [(u32, &str); 6] = [
-    (0x0102_1994, "tmpfs"),
-    (0x794c_7630, "overlayfs"),
-    (0x6969, "NFS"),
-    (0xfe53_4d42, "SMB"),
-    (0xf15f, "eCryptfs"),
-    (0x0102_1997, "9p"),
-];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Firewall {
@@ -129,14 +119,6 @@ pub(super) struct Facts {
 
 impl Facts {
     pub(super) fn read(data_dir: &Path) -> Self {
-        // The directory may not exist yet.
-        let status = data_dir
-            .ancestors()
-            .find_map(|directory| rustix::fs::statfs(directory).ok());
-        let kind = FILE_SYSTEMS
-            .iter()
-            .find(|(magic, _)| status.is_some_and(|status| status.f_type as u32 == *magic));
-
         Self {
             is_root: rustix::process::geteuid().is_root(),
             kernel_release: rustix::system::uname()
@@ -150,7 +132,7 @@ impl Facts {
                 .collect(),
             closed_firewall: closed_firewall(&base_chains().unwrap_or_default()),
             data_dir: data_dir.to_owned(),
-            file_system: kind.map(|(_, name)| *name),
+            file_system: file_system::unfit(data_dir),
             // A sandbox may forbid the system call.
             is_clock_synchronised: is_clock_synchronised().unwrap_or(true),
             ..Self::default()

@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::directory::{self, Directory};
 use super::log_links::LogLinks;
+use super::noswap::volumes_dir;
 
 /// As with a kubelet, log collectors in the group 0 may enter.
 const LOGS_MODE: u32 = 0o750;
@@ -168,7 +169,7 @@ impl Files {
     }
 
     fn memory_dir(&self, uid: &str) -> PathBuf {
-        self.run_dir.join("volumes").join(uid)
+        volumes_dir(&self.run_dir).join(uid)
     }
 
     pub fn hosts(&self, uid: &str) -> PathBuf {
@@ -300,7 +301,7 @@ impl Files {
         // An array, so that a failure does not stop the other removals.
         let removed = [
             remove_from(&self.data_dir.join("pods"), uid.as_ref()),
-            remove_from(&self.run_dir.join("volumes"), uid.as_ref()),
+            remove_from(&volumes_dir(&self.run_dir), uid.as_ref()),
             remove_from(&self.logs, log_dir.file_name().unwrap_or_default()),
             self.unlink_removed_logs(uid),
         ];
@@ -312,7 +313,7 @@ impl Files {
     /// # Errors
     /// As for [`remove_pod`](Self::remove_pod).
     pub fn remove_volumes(&self, uid: &str) -> io::Result<()> {
-        let memory = remove_from(&self.run_dir.join("volumes"), uid.as_ref());
+        let memory = remove_from(&volumes_dir(&self.run_dir), uid.as_ref());
         match Directory::open(&self.data_dir.join("pods"))?
             .enter(directory::component(uid.as_ref())?)
         {
@@ -342,7 +343,7 @@ impl Files {
             .map(|entry| entry.file_name());
         let own = names.filter(|name| name.to_string_lossy().ends_with(&suffix));
 
-        let volumes = [self.data_dir.join("pods"), self.run_dir.join("volumes")];
+        let volumes = [self.data_dir.join("pods"), volumes_dir(&self.run_dir)];
         let removed = volumes.iter().map(|dir| remove_from(dir, uid.as_ref()));
         // Collected first, so that a failure does not stop the others.
         let removed: Vec<_> = removed

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use k8s_openapi::api::core::v1::NodeSystemInfo;
+use rustix::fs::{AtFlags, CWD, StatxFlags};
 
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
 pub(crate) const MOUNTINFO: &str = "/proc/self/mountinfo";
@@ -17,6 +18,22 @@ pub(crate) const MOUNTINFO: &str = "/proc/self/mountinfo";
 /// The table of mounts. Paths that are not UTF-8, which any user of FUSE can add, are garbled.
 pub(crate) fn mountinfo() -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&std::fs::read(MOUNTINFO)?).into_owned())
+}
+
+/// Whether the mount of `path` has a tag of propagation, such as `shared` or `master`.
+pub(crate) fn mount_has_tag(path: &Path, tag: &str) -> std::io::Result<bool> {
+    let id = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id;
+    let start = format!("{id} ");
+    let tag = format!(" {tag}:");
+
+    Ok(mountinfo()?
+        .lines()
+        .any(|line| line.starts_with(&start) && line.contains(&tag)))
+}
+
+pub(crate) fn has_swap() -> bool {
+    // The first line has the headings.
+    read("/proc/swaps").lines().count() > 1
 }
 
 /// The detected capacity, which settings can override.

@@ -21,19 +21,23 @@ use crate::runtime::Runtime;
 pub(crate) struct SelfTest {
     runtime: Runtime,
     scratch_dir: PathBuf,
-    cluster_domain: String,
-    /// Where cluster DNS listens over UDP, unless it is turned off.
-    pub dns: OnceLock<SocketAddr>,
+    /// It stays empty if cluster DNS is turned off.
+    pub dns: OnceLock<ClusterDns>,
     /// One success lasts for the agent's life, because the command asks several times a second.
     rehearsal: OnceCell<()>,
 }
 
+pub(crate) struct ClusterDns {
+    /// Where it listens over UDP.
+    pub server: SocketAddr,
+    pub domain: String,
+}
+
 impl SelfTest {
-    pub(crate) fn new(runtime: Runtime, scratch_dir: PathBuf, cluster_domain: String) -> Self {
+    pub(crate) fn new(runtime: Runtime, scratch_dir: PathBuf) -> Self {
         Self {
             runtime,
             scratch_dir,
-            cluster_domain,
             dns: OnceLock::new(),
             rehearsal: OnceCell::new(),
         }
@@ -50,8 +54,8 @@ impl SelfTest {
             return State::Failed(format!("no container can start: {error}"));
         }
 
-        if let Some(server) = self.dns.get()
-            && let Err(error) = probe::resolve_api(*server, &self.cluster_domain).await
+        if let Some(dns) = self.dns.get()
+            && let Err(error) = probe::resolve_api(dns.server, &dns.domain).await
         {
             return State::Failed(format!("cluster DNS does not work: {error}"));
         }

@@ -6,6 +6,7 @@
 //! [`router`] puts the parts together, and [`kernel`] writes the elements.
 
 pub(crate) mod conntrack;
+mod conntrack_settings;
 pub(crate) mod driver;
 mod endpoints;
 pub(crate) mod health_ports;

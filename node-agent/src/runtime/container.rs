@@ -7,6 +7,7 @@
 )]
 
 mod child;
+mod command;
 mod devices;
 mod failure;
 mod filesystems;
@@ -373,8 +374,17 @@ fn describe(plan: &ContainerPlan, prepared: &Prepared, failure: Failure) -> Star
         let mount = prepared.mounts.get(usize::from(index));
         mount.map_or_else(String::new, |mount| mount.target.to_string())
     };
+    let is_termination_log = || {
+        let log = plan.termination_log.as_ref();
+        log.is_some_and(|log| log.container_path == Path::new(&mount_name()))
+    };
 
     let message = match step {
+        Step::Volume if is_termination_log() => format!(
+            "cannot mount the termination message on {}: {text}. Set terminationMessagePath to a path outside the \
+             container's read-only volumes",
+            mount_name()
+        ),
         Step::Volume => format!("cannot mount a volume on {}: {text}", mount_name()),
         Step::Mask => format!(
             "cannot mask {}: {text}",

@@ -102,6 +102,9 @@ pub const CNI_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which a DEL that has failed is repeated.
 pub(crate) const CNI_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Only this much of the end of a hook's or an OCI runtime's stderr goes into its error.
+pub(crate) const COMMAND_ERROR_SIZE_MAX: usize = 4 << 10;
+
 /// Each command of an OCI runtime gets this long, and is then killed. Two must fit into
 /// [`SHIM_REPLY_TIMEOUT`].
 pub const OCI_RUNTIME_TIMEOUT: Duration = Duration::from_secs(12);

@@ -52,6 +52,24 @@ fn control(node: &Node, pod_uid: &str, id: &str, v2: &str, v1: (&str, &str)) -> 
 }
 
 #[test]
+fn a_complete_machine_gives_no_swap_to_a_container_without_limits() {
+    on_a_node(|node| async move {
+        if !is_unified() {
+            return skip("this machine has cgroup v1");
+        }
+        let plan = node.container("unlimited", &["sleep", "1000"]);
+        let id = plan.id.clone();
+
+        node.create(sandbox("unlimited")).await;
+        let started = node.runtime.start_container("unlimited", plan).await;
+        started.unwrap();
+
+        let swap_max = control(&node, "unlimited", &id, "memory.swap.max", ("", ""));
+        assert_eq!(swap_max, "0");
+    });
+}
+
+#[test]
 fn limits_change_while_a_container_runs() {
     on_a_node(|node| async move {
         let mut plan = node.container("resized", &["sleep", "1000"]);

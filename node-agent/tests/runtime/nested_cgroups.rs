@@ -67,7 +67,9 @@ fn a_command_joins_the_first_process_in_a_child_cgroup() {
         return skip("this machine has cgroup v1");
     }
     on_a_node(|node| async move {
-        let script = "cd /sys/fs/cgroup && mkdir init.scope && echo 1 > init.scope/cgroup.procs &&
+        // A privileged container sees the node's whole hierarchy.
+        let script = "cd /sys/fs/cgroup$(grep ^0: /proc/self/cgroup | cut -d: -f3) &&
+                      mkdir init.scope && echo 1 > init.scope/cgroup.procs &&
                       echo +memory > cgroup.subtree_control && echo ready && sleep 1000";
         let mut plan = node.shell("nested", script);
         plan.privileged = true;
@@ -83,6 +85,7 @@ fn a_command_joins_the_first_process_in_a_child_cgroup() {
             .exec("nested", "c", shell("grep ^0: /proc/self/cgroup"))
             .await
             .unwrap();
-        assert_eq!(finish(session).await.1, "0::/init.scope\n");
+        let (_, cgroup, _) = finish(session).await;
+        assert!(cgroup.ends_with("/init.scope\n"), "{cgroup}");
     });
 }

@@ -327,3 +327,24 @@ fn sctp_associations_reach_the_endpoint() {
         connect(client, &SocketAddr::from((ADDRESS, 80))).unwrap();
     });
 }
+
+#[test]
+fn datagrams_leave_an_endpoint_that_went_while_no_agent_ran() {
+    Cluster::run(|mut cluster| {
+        let spec = spec(&json!({"ports": [{"port": 53, "protocol": "UDP"}]}));
+        let client = UdpSocket::bind("0.0.0.0:0").unwrap();
+        client.connect((ADDRESS, 53)).unwrap();
+        let endpoints = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+
+        for endpoint in &endpoints {
+            // A new agent knows only the present endpoints.
+            cluster.change("kubernetes", &spec, &[endpoint.local_addr().unwrap()]);
+            cluster.rules.replace(&cluster.table.elements()).unwrap();
+
+            client.send(b"question").unwrap();
+            let timeout = Some(Duration::from_secs(5));
+            endpoint.set_read_timeout(timeout).unwrap();
+            assert_eq!(endpoint.recv(&mut [0; 16]).unwrap(), 8);
+        }
+    });
+}

@@ -52,6 +52,7 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     pub(crate) fn new(
         config: &AgentConfig,
+        cluster_domain: &str,
         desired: Arc<Desired>,
         predecessor: Predecessor,
         health: Health,
@@ -66,7 +67,7 @@ impl Supervisor {
         Self {
             desired,
             settings: Settings {
-                cluster_domain: config.cluster_domain.clone(),
+                cluster_domain: cluster_domain.to_owned(),
                 resolv_conf: config.resolv_conf.as_ref().map(absolute),
                 trusted_proxies: trusted.map(ToString::to_string).collect(),
             },

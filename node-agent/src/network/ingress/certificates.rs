@@ -19,6 +19,9 @@ pub(crate) type SecretName = (String, String);
 #[derive(Debug)]
 pub(crate) struct Certificates {
     by_host: ByHost<Arc<CertifiedKey>>,
+    /// For clients that connect to an address, and so send no name. Behind a load balancer, the
+    /// address that they have used is unknown here, so there is only one such certificate.
+    for_addresses: Option<Arc<CertifiedKey>>,
     /// The certificate for all other hosts. No client trusts it, but those that do not ask for
     /// trust can connect.
     fallback: Arc<CertifiedKey>,
@@ -32,6 +35,7 @@ impl Certificates {
         fallback: Arc<CertifiedKey>,
     ) -> Self {
         let mut by_host = ByHost::default();
+        let mut for_addresses = None;
         // A certificate may have thousands of names, and thousands of entries may refer to it.
         let mut read = BTreeSet::new();
         let ingresses = by_age(ingresses);
@@ -48,7 +52,13 @@ impl Certificates {
                 };
                 let hosts = match tls.hosts.as_ref().filter(|hosts| !hosts.is_empty()) {
                     Some(hosts) => hosts.clone(),
-                    None if read.insert(secret) => names(certificate),
+                    None if read.insert(secret) => {
+                        let owner = owner(certificate);
+                        if !owner.addresses.is_empty() {
+                            for_addresses.get_or_insert_with(|| certificate.clone());
+                        }
+                        owner.dns_names
+                    }
                     None => continue,
                 };
                 for host in hosts
@@ -87,13 +97,19 @@ impl Certificates {
             }
         }
 
-        Self { by_host, fallback }
+        Self {
+            by_host,
+            for_addresses,
+            fallback,
+        }
     }
 
     pub(crate) fn find(&self, host: Option<&str>) -> Arc<CertifiedKey> {
-        host.and_then(|host| self.by_host.matching(host).next())
-            .unwrap_or(&self.fallback)
-            .clone()
+        let found = match host {
+            Some(host) => self.by_host.matching(host).next(),
+            None => self.for_addresses.as_ref(),
+        };
+        found.unwrap_or(&self.fallback).clone()
     }
 }
 
@@ -131,10 +147,14 @@ pub(crate) fn parse(secret: &Secret) -> Result<CertifiedKey, String> {
         .map_err(|error| error.to_string())
 }
 
+fn owner(certificate: &CertifiedKey) -> Owner {
+    let owner = certificate.cert.first().and_then(Owner::of);
+    owner.unwrap_or_default()
+}
+
 /// The host names in a certificate.
 fn names(certificate: &CertifiedKey) -> Vec<String> {
-    let owner = certificate.cert.first().and_then(Owner::of);
-    owner.unwrap_or_default().dns_names
+    owner(certificate).dns_names
 }
 
 fn covered(certificate: &CertifiedKey) -> ByHost<()> {
@@ -253,6 +273,38 @@ mod tests {
             ["shop.org", "other.org"].map(|host| names(&certificates.find(Some(host))).len()),
             [1, 2]
         );
+    }
+
+    #[test]
+    fn a_client_without_a_name_gets_the_first_certificate_with_an_address() {
+        let ingress = json!({"metadata": {"namespace": "n"}, "spec": {"tls": [
+            {"secretName": "limited", "hosts": ["limited"]},
+            {"secretName": "named"},
+            {"secretName": "first"},
+            {"secretName": "second"},
+        ]}});
+        let ingress: Ingress = serde_json::from_value(ingress).unwrap();
+        let secrets = [
+            &["limited", "192.0.2.1"][..],
+            &["named"],
+            &["first", "192.0.2.1"],
+            &["second", "192.0.2.1"],
+        ]
+        .map(|hosts| {
+            let name = ("n".to_owned(), hosts[0].to_owned());
+            (name, read(&secret(hosts)).unwrap())
+        });
+        let fallback = read(&secret(&["fallback"])).unwrap();
+
+        let certificates = Certificates::new(
+            [&ingress],
+            &HostOwners::default(),
+            &secrets.into(),
+            fallback,
+        );
+
+        assert_eq!(names(&certificates.find(None)), ["first"]);
+        assert_eq!(names(&certificates.find(Some("other"))), ["fallback"]);
     }
 
     #[test]

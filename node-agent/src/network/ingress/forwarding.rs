@@ -177,6 +177,14 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
         .for_each(|name| drop(headers.remove(name)));
 }
 
+/// Whether the body has a transfer coding that hyper has not removed. The header ends at this hop,
+/// so the next one would take the coded bytes for the content.
+pub(crate) fn has_unknown_coding(headers: &HeaderMap) -> bool {
+    let mut values = headers.get_all(TRANSFER_ENCODING).iter();
+    let is_chunked = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"chunked");
+    !values.next().is_none_or(is_chunked) || values.next().is_some()
+}
+
 /// The next hop frames the body by `Content-Length`, so that must be how this hop has framed it
 /// (RFC 9112, section 6.3). hyper has refused lengths that differ, but keeps repetitions.
 fn fix_content_length(headers: &mut HeaderMap) {
@@ -398,6 +406,21 @@ mod tests {
             let request = Request::get("/").header(CONNECTION, "upgrade");
             let request = request.header(UPGRADE, offer.as_bytes()).body(()).unwrap();
             assert_eq!(upgrade(request.headers()), None);
+        }
+    }
+
+    #[test]
+    fn the_only_known_coding_is_a_single_chunked() {
+        for (values, expected) in [
+            (&[][..], false),
+            (&["Chunked"], false),
+            (&["identity"], true),
+            (&["gzip, chunked"], true),
+            (&["chunked", "chunked"], true),
+        ] {
+            let header = |value| (TRANSFER_ENCODING, HeaderValue::from_static(value));
+            let headers = values.iter().copied().map(header).collect();
+            assert_eq!(has_unknown_coding(&headers), expected, "{values:?}");
         }
     }
 

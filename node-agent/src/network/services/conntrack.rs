@@ -43,6 +43,15 @@ pub(crate) struct Stale {
     gone: HashSet<(SocketAddr, SocketAddr)>,
     /// Frontends with a new backend.
     served: HashSet<SocketAddr>,
+    /// The whole table, if its former contents are unknown.
+    current: Option<Current>,
+}
+
+#[derive(Debug)]
+struct Current {
+    frontends: HashSet<SocketAddr>,
+    /// Frontends, each with one of its backends.
+    choices: HashSet<(SocketAddr, SocketAddr)>,
 }
 
 impl Stale {
@@ -52,17 +61,7 @@ impl Stale {
         removed: &[Element],
         added: &[Element],
     ) -> Self {
-        let choice = |element: &Element| match element {
-            Element::Choice(from, _, to)
-                if from.protocol == protocol && element.family() == family =>
-            {
-                Some((
-                    SocketAddr::new(from.address, from.port),
-                    SocketAddr::new(to.address, to.port),
-                ))
-            }
-            _ => None,
-        };
+        let choice = |element| choice(element, family, protocol);
 
         // The number of a backend may have changed.
         let kept: HashSet<_> = added.iter().filter_map(choice).collect();
@@ -76,7 +75,32 @@ impl Stale {
             protocol,
             gone,
             served: kept.into_iter().map(|(frontend, _)| frontend).collect(),
+            current: None,
         }
+    }
+
+    /// For a table that replaces another, such as that of an agent which has missed changes.
+    pub(crate) fn after_replacement(family: Family, protocol: Protocol, all: &[Element]) -> Self {
+        let frontends = all.iter().filter_map(|element| match element {
+            Element::Frontend(of, _) if of.protocol == protocol && element.family() == family => {
+                Some(SocketAddr::new(of.address, of.port))
+            }
+            _ => None,
+        });
+        let choices = all.iter().filter_map(|it| choice(it, family, protocol));
+
+        Self {
+            current: Some(Current {
+                frontends: frontends.collect(),
+                choices: choices.collect(),
+            }),
+            ..Self::new(family, protocol, &[], all)
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        let has_frontends = |current: &Current| !current.frontends.is_empty();
+        self.gone.is_empty() && self.served.is_empty() && !self.current.iter().any(has_frontends)
     }
 
     /// `backend` is where the datagrams for `destination` go: the same without DNAT.
@@ -86,6 +110,14 @@ impl Stale {
             destination.port(),
         );
         if destination != backend {
+            if let Some(Current { frontends, choices }) = &self.current {
+                let is_lost = |to| frontends.contains(&to) && !choices.contains(&(to, backend));
+                return if frontends.contains(&destination) {
+                    is_lost(destination)
+                } else {
+                    is_lost(node_port) && is_of_this_machine(destination.ip())
+                };
+            }
             return self.gone.contains(&(destination, backend))
                 || self.gone.contains(&(node_port, backend));
         }
@@ -94,9 +126,26 @@ impl Stale {
     }
 }
 
+/// Returns the frontend and the backend, if the element is a choice of this family and protocol.
+fn choice(
+    element: &Element,
+    family: Family,
+    protocol: Protocol,
+) -> Option<(SocketAddr, SocketAddr)> {
+    match element {
+        Element::Choice(from, _, to) if from.protocol == protocol && element.family() == family => {
+            Some((
+                SocketAddr::new(from.address, from.port),
+                SocketAddr::new(to.address, to.port),
+            ))
+        }
+        _ => None,
+    }
+}
+
 /// Forgets stale flows. Their next datagram is routed like the first.
 pub(crate) fn forget_datagrams(socket: &Socket, stale: &Stale) -> io::Result<()> {
-    if stale.gone.is_empty() && stale.served.is_empty() {
+    if stale.is_empty() {
         return Ok(());
     }
     delete(socket, stale.family, &connections(socket, stale)?)

@@ -198,14 +198,14 @@ impl Slice {
             let is_local = endpoint.node_name.as_ref() == Some(&node.name);
             let entry = (address, is_local);
             let conditions = endpoint.conditions.clone().unwrap_or_default();
-            // The API defines an absent `ready` as true.
+            // The API defines an absent `ready` or `serving` as true.
             if conditions.ready != Some(false) {
                 sorted.ready.push(entry);
                 sorted
                     .ready_in_zone
                     .extend((node.zone.is_some() && endpoint.zone == node.zone).then_some(entry));
                 sorted.ready_here.extend(is_local.then_some(entry));
-            } else if conditions.serving == Some(true) && conditions.terminating == Some(true) {
+            } else if conditions.serving != Some(false) && conditions.terminating == Some(true) {
                 sorted.terminating.push(entry);
                 sorted.terminating_here.extend(is_local.then_some(entry));
             }

@@ -111,7 +111,9 @@ impl ServiceRules {
         }
 
         self.chains_at_first = self.chains.len();
-        self.forget_stale_flows(&[], elements);
+        self.forget_stale_flows(|family, protocol| {
+            Stale::after_replacement(family, protocol, elements)
+        });
         Ok(())
     }
 
@@ -133,14 +135,16 @@ impl ServiceRules {
             transaction.add_elements(&entries(*family, &changes.added));
             commit(transaction, &mut self.socket)?;
         }
-        self.forget_stale_flows(&changes.removed, &changes.added);
+        self.forget_stale_flows(|family, protocol| {
+            Stale::new(family, protocol, &changes.removed, &changes.added)
+        });
         Ok(())
     }
 
-    fn forget_stale_flows(&mut self, removed: &[Element], added: &[Element]) {
+    fn forget_stale_flows(&mut self, stale: impl Fn(Family, Protocol) -> Stale) {
         let Some(socket) = &self.socket else { return };
         for family in &self.families {
-            let stale = |protocol| Stale::new(*family, protocol, removed, added);
+            let stale = |protocol| stale(*family, protocol);
             let datagrams = conntrack::forget_datagrams(socket, &stale(Protocol::Udp));
             let handshakes = self.handshakes.sweep(stale(Protocol::Tcp));
             if let Err(error) = datagrams.and(handshakes) {

@@ -4,12 +4,16 @@
 //! Service could take the port of SSH or of the API server. The agent therefore listens on the port
 //! itself: if another program has it, the Service does not get it, and programs that start later
 //! are told that the port is taken.
+//!
+//! A program may listen on a single address, as systemd-resolved does on 127.0.0.53. A port of all
+//! addresses is then served on the node's own address alone.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 
+use kontiki_rules::network::Family;
 use kontiki_rules::network::limits::HELD_PORTS_MAX;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
 use rustix::process::{Resource, getrlimit};
@@ -32,15 +36,17 @@ pub(crate) struct NodePorts {
     each_max: usize,
     is_changed: bool,
     siblings: Siblings,
+    node_address: Option<IpAddr>,
 }
 
 impl NodePorts {
-    pub(crate) fn for_this_process(siblings: Siblings) -> Self {
+    pub(crate) fn for_this_process(siblings: Siblings, node_address: Option<IpAddr>) -> Self {
         let descriptors = getrlimit(Resource::Nofile)
             .current
             .and_then(|limit| usize::try_from(limit).ok());
         Self {
             siblings,
+            node_address,
             ..Self::new(descriptors.unwrap_or(usize::MAX))
         }
     }
@@ -56,6 +62,7 @@ impl NodePorts {
             each_max,
             is_changed: true,
             siblings: Siblings::default(),
+            node_address: None,
         }
     }
 
@@ -64,7 +71,12 @@ impl NodePorts {
         let Some(held) = self.by_owner.get_mut(name) else {
             return;
         };
-        let wanted: BTreeSet<Port> = routes.keys().map(port).collect();
+        let narrowed = routes
+            .keys()
+            .filter_map(|frontend| narrow(frontend, self.node_address));
+        let frontends = routes.keys().copied().chain(narrowed);
+        let wanted: BTreeSet<Port> = frontends.map(|frontend| port(&frontend)).collect();
+
         let released = held
             .extract_if(.., |port, _| !wanted.contains(port))
             .count();
@@ -83,6 +95,7 @@ impl NodePorts {
         let mut held = self.by_owner.remove(name).unwrap_or_default();
         let mut problem = None;
         let mut is_own = HashMap::new();
+        let mut refused = Vec::new();
         routes.retain(|frontend, route| {
             if matches!(route.owner, Owner::Service | Owner::Others)
                 || held.contains_key(&port(frontend))
@@ -100,16 +113,44 @@ impl NodePorts {
             match self.take(name, frontend, held.len(), reserved) {
                 Ok(socket) => held.insert(port(frontend), socket).is_none(),
                 Err(why) => {
-                    problem.get_or_insert(why);
+                    refused.push((*frontend, route.clone(), why));
                     false
                 }
             }
         });
 
+        for (frontend, route, why) in refused {
+            let Some(narrowed) = self.take_narrowed(name, &frontend, &mut held, reserved) else {
+                problem.get_or_insert(why);
+                continue;
+            };
+            routes.entry(narrowed).or_insert(route);
+            problem.get_or_insert(Problem::conflict(format!(
+                "{frontend} is served only on {}: another address of the node has that port",
+                narrowed.address
+            )));
+        }
+
         if !held.is_empty() {
             self.by_owner.insert(name.clone(), held);
         }
         problem
+    }
+
+    /// Takes the port of a refused frontend on the node's address alone, and returns that frontend.
+    fn take_narrowed(
+        &mut self,
+        name: &ServiceName,
+        frontend: &Frontend,
+        held: &mut BTreeMap<Port, Held>,
+        reserved: &BTreeSet<u16>,
+    ) -> Option<Frontend> {
+        let narrowed = narrow(frontend, self.node_address)?;
+        if !held.contains_key(&port(&narrowed)) {
+            let socket = self.take(name, &narrowed, held.len(), reserved).ok()?;
+            held.insert(port(&narrowed), socket);
+        }
+        Some(narrowed)
     }
 
     /// Whether the [`record`](Self::record) has changed since the last call.
@@ -134,9 +175,11 @@ impl NodePorts {
         reserved: &BTreeSet<u16>,
         record: &HashSet<String>,
     ) {
-        let had = routes
-            .iter()
-            .filter(|(frontend, _)| record.contains(&line(name, port(frontend))));
+        let node_address = self.node_address;
+        let is_recorded = |frontend: Frontend| record.contains(&line(name, port(&frontend)));
+        let had = routes.iter().filter(|(frontend, _)| {
+            is_recorded(**frontend) || narrow(frontend, node_address).is_some_and(is_recorded)
+        });
         self.claim(
             name,
             &mut had
@@ -197,6 +240,15 @@ pub(super) fn is_of_this_machine(address: IpAddr) -> bool {
         )
     };
     !UdpSocket::bind((address, 0)).is_err_and(is_foreign)
+}
+
+/// Returns the part of a frontend for all addresses that lies on the node's address.
+fn narrow(frontend: &Frontend, node_address: Option<IpAddr>) -> Option<Frontend> {
+    let address = node_address?;
+    (frontend.address == Family::of(address).unspecified()).then_some(Frontend {
+        address,
+        ..*frontend
+    })
 }
 
 fn line(name: &ServiceName, (address, protocol, port): Port) -> String {
@@ -290,6 +342,34 @@ mod tests {
         }
         ports.release(&name, &BTreeMap::new());
         assert!(TcpListener::bind(("127.0.0.1", free)).is_ok());
+    }
+
+    #[test]
+    fn a_program_on_one_address_leaves_its_port_on_the_nodes_address() {
+        let node = IpAddr::from([127, 0, 0, 1]);
+        let resolver = TcpListener::bind(("127.0.0.53", kontiki_eventually::free_port())).unwrap();
+        let on = |address| Frontend {
+            origin: crate::network::services::Origin::Outside,
+            address,
+            protocol: Protocol::Tcp,
+            port: resolver.local_addr().unwrap().port(),
+        };
+        let route = Route {
+            owner: Owner::Node,
+            ..Route::default()
+        };
+        let wanted = BTreeMap::from([(on(Family::V4.unspecified()), route)]);
+        let mut ports = NodePorts::for_this_process(Siblings::default(), Some(node));
+        let mut served = |owner| {
+            let mut routes = wanted.clone();
+            ports.release(&name(owner), &routes);
+            ports.claim(&name(owner), &mut routes, &BTreeSet::new());
+            Vec::from_iter(routes.into_keys())
+        };
+
+        assert_eq!(served("first"), [on(node)]);
+        assert_eq!(served("second"), []);
+        assert_eq!(served("first"), [on(node)]);
     }
 
     fn name(name: &str) -> ServiceName {

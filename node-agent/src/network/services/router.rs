@@ -23,7 +23,7 @@ use super::node_ports::NodePorts;
 use super::objects::{Entry, Objects};
 use super::routes::{GatewayPorts, NodeView, Route, plan};
 use super::table::{Changes, Table};
-use super::{Frontend, ServiceName, load_balancer};
+use super::{Frontend, ServiceName, conntrack_settings, load_balancer};
 use crate::client::recorder::Recorder;
 use crate::health::{self, Health};
 use crate::network::desired::{Desired, Job, Port};
@@ -82,6 +82,7 @@ impl Router {
         siblings: Siblings,
         desired: Arc<Desired>,
     ) -> Self {
+        let ports = NodePorts::for_this_process(siblings, view.address);
         let mut router = Self {
             node: view,
             stale: BTreeSet::new(),
@@ -91,7 +92,7 @@ impl Router {
             server_ports: BTreeSet::new(),
             table: Table::default(),
             rules: Arc::new(Mutex::new(rules)),
-            ports: NodePorts::for_this_process(siblings),
+            ports,
             record_file: run_dir.join(PORTS_FILE),
             has_read_record: false,
             health_ports: HealthPorts::default(),
@@ -335,8 +336,13 @@ impl Router {
         let is_replaced = !self.is_current || self.rules.lock().is_cluttered();
         let elements = is_replaced.then(|| self.table.elements());
         let rules = self.rules.clone();
+        let is_the_proxy = !self.node.disabled.contains(Part::ServiceProxy);
         let write = move || match elements {
-            Some(elements) => rules.lock().replace(&elements),
+            Some(elements) => rules.lock().replace(&elements).inspect(|()| {
+                if is_the_proxy {
+                    conntrack_settings::apply();
+                }
+            }),
             None => rules.lock().change(&changes),
         };
 

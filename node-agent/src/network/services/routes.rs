@@ -130,7 +130,7 @@ pub(crate) fn plan<'a>(
                 None
             };
             // No other proxy knows where the agent's own servers listen.
-            if endpoints.is_none() && node.disabled.contains(Part::ServiceProxy) {
+            if endpoints.is_none() && has_other_proxy(service, node) {
                 continue;
             }
             let endpoints = endpoints.unwrap_or_else(|| slices.of(port, Some(spec), share));
@@ -146,6 +146,13 @@ pub(crate) fn plan<'a>(
         )));
     }
     (out, problems)
+}
+
+/// Like kube-proxy, the agent leaves a Service to the proxy that its label names.
+fn has_other_proxy(service: &Service, node: &NodeView) -> bool {
+    let labels = service.metadata.labels.as_ref();
+    let name = labels.and_then(|labels| labels.get("service.kubernetes.io/service-proxy-name"));
+    node.disabled.contains(Part::ServiceProxy) || name.is_some_and(|name| name != "kontiki")
 }
 
 /// An address of a Service besides its cluster IP.

@@ -146,10 +146,7 @@ impl V2 {
             && has("memory")
         {
             set(warnings, directory.join("memory.max"), &bytes.to_string());
-            // Absent without swap accounting.
-            if directory.join("memory.swap.max").exists() {
-                set(warnings, directory.join("memory.swap.max"), "0");
-            }
+            forbid_swap(&directory, warnings);
         }
         if let Some(shares) = cpu_shares
             && has("cpu")
@@ -177,6 +174,14 @@ impl V2 {
     }
 }
 
+fn forbid_swap(directory: &Path, warnings: &mut Vec<String>) {
+    let file = directory.join("memory.swap.max");
+    // The file is absent without swap accounting.
+    if file.exists() {
+        set(warnings, file, "0");
+    }
+}
+
 impl CgroupDriver for V2 {
     fn create(&self, path: &Path, limits: &CgroupLimits) -> io::Result<Vec<String>> {
         let mut warnings = Vec::new();
@@ -190,11 +195,10 @@ impl CgroupDriver for V2 {
     fn create_container(&self, path: &Path, limits: &CgroupLimits) -> io::Result<Vec<String>> {
         let mut warnings = self.create(path, limits)?;
         if self.available.contains(&"memory") {
-            set(
-                &mut warnings,
-                self.root.join(path).join("memory.oom.group"),
-                "1",
-            );
+            let directory = self.root.join(path);
+            set(&mut warnings, directory.join("memory.oom.group"), "1");
+            // As with a kubelet's `NoSwap`, also without a memory limit.
+            forbid_swap(&directory, &mut warnings);
         }
         Ok(warnings)
     }

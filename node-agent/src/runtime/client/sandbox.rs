@@ -133,6 +133,7 @@ impl Runtime {
         let task = move || {
             let parent = &inner.config.cgroup_parent;
             cgroup::kill_and_remove(inner.driver.as_ref(), parent, CGROUP_EMPTY_TIMEOUT)?;
+            crate::io::noswap::unmount_volumes(&inner.config.run_dir)?;
             // Stops at mount points, such as those of NFS shares.
             crate::io::removal::remove_tree(&inner.config.run_dir)
         };

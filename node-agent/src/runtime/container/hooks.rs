@@ -23,7 +23,7 @@ use rustix::thread::{ThreadNameSpaceType, move_into_thread_name_spaces};
 use serde_json::json;
 
 use super::filesystems::attach;
-use super::oci::{self, bundle};
+use super::oci::bundle;
 use super::prepare::Prepared;
 use super::volumes::clone_tree_at;
 use super::{Launch, streams};
@@ -109,7 +109,7 @@ fn run_on(launch: &Launch<'_>, prepared: &Prepared, root: &OwnedFd, pid: u32) ->
 
 fn run_one(mut command: Command, timeout: Duration) -> io::Result<()> {
     let (theirs, ours) = streams::open(None, false)?;
-    oci::run(command.stderr(theirs.stderr), &ours, timeout)
+    super::command::run(command.stderr(theirs.stderr), &ours, timeout)
 }
 
 fn command(hook: &Hook, directory: &Path, state_file: &Path) -> io::Result<Command> {

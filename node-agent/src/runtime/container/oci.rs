@@ -14,17 +14,16 @@
 
 pub(super) mod bundle;
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
+use super::command::run;
 use super::paths::open_directory;
 use super::prepare::{Prepared, prepare};
 use super::streams::{self, Streams};
@@ -166,35 +165,4 @@ impl OciRuntime<'_> {
             .arg(operation);
         command
     }
-}
-
-/// The error is what the command has written to the stderr of `streams`.
-pub(super) fn run(command: &mut Command, streams: &Streams, timeout: Duration) -> io::Result<()> {
-    let mut child = command.spawn()?;
-    let pidfd = pidfd_open(Pid::from_child(&child), PidfdFlags::empty())?;
-    if poll(
-        &mut [PollFd::new(&pidfd, PollFlags::IN)],
-        timeout.try_into().ok().as_ref(),
-    )? == 0
-    {
-        child.kill()?;
-        child.wait()?;
-        let message = format!("it was killed after {:.0} s", timeout.as_secs_f64());
-        return Err(io::Error::new(io::ErrorKind::TimedOut, message));
-    }
-
-    let status = child.wait()?;
-    if status.success() {
-        return Ok(());
-    }
-
-    let mut message = Vec::new();
-    if let Some(stderr) = &streams.stderr {
-        // Ends with EAGAIN.
-        let _ = File::from(stderr.try_clone()?).read_to_end(&mut message);
-    }
-    Err(io::Error::other(format!(
-        "{status}: {}",
-        String::from_utf8_lossy(&message).trim()
-    )))
 }

@@ -18,7 +18,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use super::filesystems::{NO_SUID_EXEC, new_mount};
 use super::paths::open_directory;
 use super::users::UserNamespace;
-use super::volumes::{clone_tree, hugetlbfs, tmpfs};
+use super::volumes::{clone_tree, hugetlbfs, noswap_tmpfs, tmpfs};
 use crate::io::id_map::is_rootless;
 use crate::runtime::journal;
 use crate::runtime::plan::{SandboxPlan, TmpfsPlan};
@@ -174,7 +174,7 @@ fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
         let path = std::ffi::CString::new(PodMounts::volume(name))?;
         let tree = match page_sizes.get(name) {
             Some(page_bytes) => hugetlbfs(plan, *page_bytes)?,
-            None => tmpfs(plan)?,
+            None => noswap_tmpfs(plan)?,
         };
         attach_at(root.as_fd(), &path, tree)?;
     }

@@ -250,6 +250,10 @@ fn mount_root(
         Ok(root)
     };
     mount().map_err(|error: io::Error| {
+        // Overlayfs says only "invalid argument".
+        let data_dir = plan.scratch_dir.parent();
+        let obstacle = data_dir.and_then(crate::io::file_system::obstacle_of_agent);
+        let error = obstacle.map_or(error, io::Error::other);
         StartError::io(Stage::Mount, "cannot mount the root file system", &error)
     })
 }

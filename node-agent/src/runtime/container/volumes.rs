@@ -6,10 +6,10 @@ use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxFlags};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, fsconfig_create,
-    fsconfig_set_string, fsmount, fsopen, move_mount, open_tree,
+    fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, move_mount, open_tree,
 };
 
 use super::overlay;
@@ -213,15 +213,7 @@ fn check_propagation(mount: &Mount, privileged: bool) -> io::Result<()> {
         }
     };
 
-    let id = format!(
-        "{} ",
-        rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id
-    );
-    let mounts = crate::io::machine::mountinfo()?;
-    if mounts
-        .lines()
-        .any(|line| line.starts_with(&id) && line.contains(" shared:"))
-    {
+    if crate::io::machine::mount_has_tag(path, "shared")? {
         return Ok(());
     }
     Err(io::Error::other(
@@ -266,7 +258,7 @@ fn source_tree(
         }
         MountSource::Bind(path) => clone_tree(path),
         MountSource::BindBelow { root, sub_path } => clone_below(root, sub_path),
-        MountSource::Tmpfs(plan) => tmpfs(plan),
+        MountSource::Tmpfs(plan) => noswap_tmpfs(plan),
         MountSource::SandboxTmpfs { name, sub_path } => pod_mounts.within(|| match sub_path {
             None => clone_tree(PodMounts::volume(name)),
             Some(sub_path) => clone_below(PodMounts::volume(name).as_ref(), sub_path),
@@ -360,7 +352,18 @@ pub(super) fn clone_tree_at(found: BorrowedFd<'_>) -> io::Result<OwnedFd> {
 }
 
 pub(super) fn tmpfs(plan: &TmpfsPlan) -> io::Result<OwnedFd> {
+    finish_tmpfs(fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?, plan)
+}
+
+/// A tmpfs for what must not reach a disk.
+pub(super) fn noswap_tmpfs(plan: &TmpfsPlan) -> io::Result<OwnedFd> {
     let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    // The option needs Linux 6.4, and root. The agent warns where that matters.
+    let _ = fsconfig_set_flag(&context, "noswap");
+    finish_tmpfs(context, plan)
+}
+
+fn finish_tmpfs(context: OwnedFd, plan: &TmpfsPlan) -> io::Result<OwnedFd> {
     if let Some(size) = plan.size {
         fsconfig_set_string(&context, "size", size.to_string())?;
     }

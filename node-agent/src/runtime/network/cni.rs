@@ -97,17 +97,11 @@ impl Cni {
         }
         attachment.save(record).await?;
 
-        let ips = attachment
+        let addresses = attachment
             .result
-            .iter()
-            .filter_map(|result| result["ips"].as_array())
-            .flatten();
-        let mut addresses: Vec<IpAddr> = ips
-            .filter_map(|ip| ip["address"].as_str()?.split('/').next()?.parse().ok())
-            .collect();
-        // One address of each family, IPv4 first.
-        addresses.sort_by_key(IpAddr::is_ipv6);
-        addresses.dedup_by_key(|address| address.is_ipv6());
+            .as_ref()
+            .map(pod_addresses)
+            .unwrap_or_default();
         if addresses.is_empty() {
             Err(io::Error::other("the plugins assigned no address"))
         } else {
@@ -147,6 +141,34 @@ impl Cni {
     pub(crate) fn check(&self) -> io::Result<()> {
         read_configuration(&self.config_dir).map(drop)
     }
+}
+
+/// Returns one address of each family, IPv4 first. A result may also list those of further
+/// interfaces, which count only if the pod's own has none.
+fn pod_addresses(result: &Value) -> Vec<IpAddr> {
+    let is_own = |ip: &&Value| {
+        let index = field(ip, "interface").as_u64();
+        let interface = index.map(|index| &field(result, "interfaces")[index as usize]);
+        interface.is_none_or(|interface| field(interface, "name") == POD_INTERFACE)
+    };
+    let all = field(result, "ips").as_array().into_iter().flatten();
+    let (own, others): (Vec<&Value>, Vec<&Value>) = all.partition(is_own);
+
+    let ips = if own.is_empty() { others } else { own };
+    let mut addresses: Vec<IpAddr> = ips
+        .into_iter()
+        .filter_map(|ip| {
+            field(ip, "address")
+                .as_str()?
+                .split('/')
+                .next()?
+                .parse()
+                .ok()
+        })
+        .collect();
+    addresses.sort_by_key(IpAddr::is_ipv6);
+    addresses.dedup_by_key(|address| address.is_ipv6());
+    addresses
 }
 
 /// Reads the first file by name, as other runtimes do.
@@ -336,6 +358,23 @@ mod tests {
     fn limits(direction: &str, text: &str) -> io::Result<Option<Value>> {
         let annotation = format!("kubernetes.io/{direction}-bandwidth");
         bandwidth(&[(annotation, text.to_owned())].into())
+    }
+
+    #[test]
+    fn a_pod_has_the_addresses_of_its_own_interface() {
+        let result = json!({
+            "interfaces": [{"name": "net1"}, {"name": "eth0"}],
+            "IPs": [
+                {"address": "192.0.2.1/24", "interface": 0},
+                {"address": "fd00::2/64"},
+                {"Address": "10.0.0.2/24", "interface": 1},
+            ],
+        });
+
+        assert_eq!(
+            format!("{:?}", pod_addresses(&result)),
+            "[10.0.0.2, fd00::2]"
+        );
     }
 
     #[test]

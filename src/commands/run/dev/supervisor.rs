@@ -11,6 +11,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use futures::future::{OptionFuture, join_all, select_all};
 use kontiki_admin::failover::Failover;
 use kontiki_admin::net;
+use kontiki_node_agent::io::file_system;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -41,6 +42,23 @@ pub struct Launch {
     /// The directory is removed at the end.
     pub is_temporary: bool,
     pub shape: Shape,
+}
+
+impl Launch {
+    /// The start goes on all the same, because the store and the API need no pods.
+    fn obstacle_to_pods(&self) -> Option<String> {
+        let setting = match self.mode {
+            _ if self.is_temporary => "TMPDIR=/mnt",
+            Mode::Named(_) => "XDG_STATE_HOME=/mnt",
+            Mode::Foreground(_) | Mode::OneCommand => "--data-dir /mnt/kontiki",
+        };
+
+        let obstacle = file_system::obstacle(&self.root)?;
+        Some(format!(
+            "no pod can start: {obstacle}. Mount a volume on /mnt, or run `mount -t tmpfs tmpfs /mnt`. \
+             Then start a cluster with {setting}"
+        ))
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -177,13 +195,18 @@ async fn supervise(
     }
 
     let layout = Layout::new(launch, record, rootless.as_ref());
+    let mut notes = rootless.as_ref().map(Rootless::notes).unwrap_or_default();
+    if !layout.agents.is_empty() {
+        notes.extend(launch.obstacle_to_pods());
+    }
+
     let mut cluster = Cluster {
         // Plain `kontiki dev` stays in the cgroup of whoever runs it.
         faults: Faults::new(!matches!(launch.mode, Mode::Foreground(_))),
         layout,
         address: None,
         children: Vec::new(),
-        notes: rootless.as_ref().map(Rootless::notes).unwrap_or_default(),
+        notes,
     };
 
     let result = shutdown

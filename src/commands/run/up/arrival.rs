@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Node;
 use kontiki_admin::retries;
+use kontiki_node_agent::health;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
@@ -99,6 +100,7 @@ impl Up<'_> {
             return Ok(None);
         };
 
+        let failure = failed_parts(&node);
         let labels = node.metadata.labels.unwrap_or_default();
         if !labels.contains_key(SERVER_ROLE_LABEL) && self.server.state() != State::Removed {
             let patch = Patch::Merge(json!({"metadata": {"labels": {SERVER_ROLE_LABEL: ""}}}));
@@ -108,9 +110,22 @@ impl Up<'_> {
             }
         }
 
-        Ok(Some(match self.server.founded_at() {
+        let headline = match self.server.founded_at() {
             Some(_) => format!("The cluster is ready, with {name} as its first server and node."),
             None => format!("This machine is ready: {name} is a server and a node of the cluster."),
+        };
+        Ok(Some(match failure {
+            Some(failure) => format!("{headline}\nBut pods cannot work here, because {failure}."),
+            None => headline,
         }))
     }
+}
+
+/// What the agent says of its parts that have failed, such as a directory that can hold no pod.
+fn failed_parts(node: &Node) -> Option<String> {
+    let conditions = node.status.as_ref()?.conditions.as_ref()?;
+    let degraded = conditions
+        .iter()
+        .find(|condition| condition.type_ == health::CONDITION && condition.status == "True")?;
+    degraded.message.clone()
 }

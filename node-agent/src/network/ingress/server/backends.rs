@@ -14,6 +14,7 @@ use super::names::Names;
 use super::pods::{Pods, RequestBody};
 use crate::limits::INGRESS_PASSES_MAX;
 use crate::network::ingress::endpoints::{Endpoints, Protocol, Unavailable, endpoints};
+use crate::network::ingress::forwarding::has_unknown_coding;
 use crate::network::ingress::{Backend, Reply, TOO_LARGE, aliases};
 use crate::network::services::driver::Services;
 
@@ -129,7 +130,8 @@ impl Backends {
             request.uri = Uri::from_parts(uri).expect("invariant: only the scheme has changed");
         }
 
-        self.pods
+        let (response, from) = self
+            .pods
             .send(&to.addresses, &to.link, Request::from_parts(request, body))
             .await
             .map_err(|failure| {
@@ -146,7 +148,15 @@ impl Backends {
                 } else {
                     Reply::Refuse(StatusCode::BAD_GATEWAY, "the backend does not answer")
                 }
-            })
+            })?;
+
+        if has_unknown_coding(response.headers()) {
+            return Err(Reply::Refuse(
+                StatusCode::BAD_GATEWAY,
+                "the backend's Transfer-Encoding is not chunked",
+            ));
+        }
+        Ok((response, from))
     }
 }
 

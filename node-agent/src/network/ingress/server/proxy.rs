@@ -131,6 +131,13 @@ impl Proxy {
             ));
         }
 
+        if forwarding::has_unknown_coding(request.headers()) {
+            return Err(Reply::Refuse(
+                StatusCode::NOT_IMPLEMENTED,
+                "the only Transfer-Encoding is chunked",
+            ));
+        }
+
         let upgraded_client = hyper::upgrade::on(&mut request);
         let (mut request, body) = request.into_parts();
         forwarding::identify(&mut request.headers, rand::random());

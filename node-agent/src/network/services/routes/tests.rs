@@ -341,3 +341,17 @@ fn a_service_past_a_limit_admits_nobody_where_it_exceeds_it() {
         200
     );
 }
+
+#[test]
+fn a_service_that_names_another_proxy_is_left_to_it() {
+    let with_proxy = |name: &str| {
+        let service = json!({
+            "metadata": {"labels": {"service.kubernetes.io/service-proxy-name": name}},
+            "spec": {"clusterIP": "10.96.0.5", "ports": [{"port": 80}]},
+        });
+        shown(NAME, service, &[])
+    };
+
+    assert!(!with_proxy("other").contains("10.96.0.5:80"));
+    assert!(with_proxy("kontiki").contains("10.96.0.5:80"));
+}

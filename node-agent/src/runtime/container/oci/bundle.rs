@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::runtime::container::filesystems::attach;
 use crate::runtime::container::prepare::Prepared;
-use crate::runtime::container::volumes::tmpfs;
+use crate::runtime::container::volumes::noswap_tmpfs;
 use crate::runtime::container::{Launch, PidNamespace, devices, seccomp};
 use crate::runtime::plan::{ContainerPlan, Device, Hook, Moment, Propagation, TmpfsPlan};
 use crate::runtime::raw_bytes;
@@ -32,7 +32,7 @@ pub(in crate::runtime::container) fn create(
     let bundle = plan.scratch_dir.join(&plan.id).join("bundle");
 
     mount(
-        &tmpfs(&TmpfsPlan {
+        &noswap_tmpfs(&TmpfsPlan {
             size: None,
             mode: 0o711,
             group: None,
