@@ -9,6 +9,7 @@ mod copy;
 mod dry_run;
 mod edit;
 pub(crate) mod helm;
+pub mod rehearsal;
 mod request;
 mod sandbox;
 mod simulation;

@@ -194,6 +194,72 @@ fn an_import_that_would_lose_something_is_refused_by_name_and_changes_nothing() 
 }
 
 #[test]
+fn the_data_of_a_dead_member_is_read_in_each_form() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let machine = Machine::boot(&mut network, dir.path(), "only");
+    old_cluster(&machine);
+    // A member's database is a snapshot without its checksum.
+    machine.succeed(
+        "set -e; mkdir -p etcd/member/snap; head -c -32 old.db >etcd/member/snap/db
+        gzip -k old.db; gzip <etcd/member/snap/db >db.gz; tar -czf etcd.tgz etcd; tar -cf two.tar etcd old.db",
+    );
+    let dry_run = |source| format!("{} --dry-run", IMPORT.replace("old.db", source));
+
+    for source in [
+        "etcd/member/snap/db",
+        "etcd",
+        "db.gz",
+        "etcd.tgz",
+        "old.db.gz",
+    ] {
+        let report = machine.succeed(&dry_run(source));
+        assert!(
+            report.contains("3 objects carry over"),
+            "{source}: {report}"
+        );
+        let is_warned = report.contains("It has no checksum");
+        assert_eq!(is_warned, source != "old.db.gz", "{source}");
+    }
+
+    for (source, cause) in [
+        ("two.tar", "several databases"),
+        ("kubernetes", "has no member/snap/db"),
+        ("kubernetes/pki/ca.crt", "neither a snapshot"),
+    ] {
+        let refusal = text(&machine.run(&dry_run(source)).stderr);
+        assert!(refusal.contains(cause), "{source}: {refusal}");
+    }
+}
+
+#[test]
+fn what_the_controllers_would_delete_stops_the_import() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let machine = Machine::boot(&mut network, dir.path(), "only");
+    old_cluster(&machine);
+    let owner =
+        json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "lost", "uid": "lost"});
+    let metadata =
+        json!({"name": "c", "namespace": "default", "uid": "c", "ownerReferences": [owner]});
+    let dependent = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
+
+    machine.spawn("store", "kontiki store --data-dir old");
+    let put = format!("etcdctl put /registry/configmaps/default/c '{dependent}'");
+    wait_for("the store", TIMEOUT, || {
+        machine.run(&put).status.success().then_some(())
+    });
+    machine.succeed("rm old.db; kontiki snapshot save old.db");
+    machine.stop("store");
+
+    let refused = machine.run(IMPORT);
+    let named = "deletions: the server would delete ConfigMap default/c.";
+    assert!(text(&refused.stdout).contains(named), "{refused:?}");
+    assert!(!machine.path("/var/lib/kontiki").exists());
+    machine.succeed(&format!("{IMPORT} --accept deletions"));
+}
+
+#[test]
 fn the_credentials_and_objects_of_a_cluster_outlast_its_way_in_and_out() {
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();

@@ -13,7 +13,9 @@ use kontiki_auth::authentication::token::ISSUER;
 use kontiki_auth::pki::encryption::key::ENCRYPTED;
 use kontiki_auth::pki::encryption::keyring::{self, Keyring};
 use kontiki_auth::pki::{pem, private_folder, write_private};
-use kontiki_control::cluster_settings::{POD_NETWORK, SERVICE_NETWORK};
+use kontiki_control::cluster_settings::{
+    CLUSTER_DOMAIN, NODE_PORT_RANGE, POD_NETWORK, SERVICE_NETWORK,
+};
 use kontiki_rules::text::escaped;
 use kontiki_store::bolt::Db;
 use kontiki_store::bolt::rewrite::LiveKeys;
@@ -51,6 +53,7 @@ struct Found {
     settings: BTreeMap<String, Setting>,
     /// Whether a value needs an encryption key that is not in the backup.
     has_other_encryption: bool,
+    has_front_proxy: bool,
 }
 
 impl Found {
@@ -79,8 +82,9 @@ impl Arguments {
         let keyring = read_keyring(keys)?;
         write_keys(out, &files, &keyring)?;
 
-        let found = write_snapshot(&input, &keyring, &out.join(SNAPSHOT))
+        let mut found = write_snapshot(&input, &keyring, &out.join(SNAPSHOT))
             .with_context(|| format!("cannot write to {}", out.display()))?;
+        found.has_front_proxy = files.contains_key("front-proxy-ca.crt");
         println!("Exported revision {revision} to {}.", out.display());
 
         let out = std::path::absolute(out)?;
@@ -190,6 +194,20 @@ fn api_server_flags(out: &Path, found: &Found, keyring: &Keyring) -> Vec<String>
     if let Some(range) = found.setting(SERVICE_NETWORK) {
         flags.push(format!("--service-cluster-ip-range={range}"));
     }
+    if let Some(range) = found.setting(NODE_PORT_RANGE) {
+        flags.push(format!("--service-node-port-range={range}"));
+    }
+    if found.has_front_proxy {
+        flags.extend([
+            format!("--proxy-client-cert-file={out}/pki/front-proxy-client.crt"),
+            format!("--proxy-client-key-file={out}/pki/front-proxy-client.key"),
+            "--requestheader-allowed-names=front-proxy-client".to_owned(),
+            format!("--requestheader-client-ca-file={out}/pki/front-proxy-ca.crt"),
+            "--requestheader-extra-headers-prefix=X-Remote-Extra-".to_owned(),
+            "--requestheader-group-headers=X-Remote-Group".to_owned(),
+            "--requestheader-username-headers=X-Remote-User".to_owned(),
+        ]);
+    }
 
     if found.has_other_encryption {
         flags.push("--encryption-provider-config=THE FILE THAT THE SERVERS HAVE".to_owned());
@@ -220,5 +238,14 @@ fn instructions(out: &Path, found: &Found, keyring: &Keyring) -> String {
             "Give kube-controller-manager:\n  --allocate-node-cidrs=true\n  --cluster-cidr={pods}\n"
         );
     }
-    text
+    if let Some(domain) = found.setting(CLUSTER_DOMAIN) {
+        text += &format!(
+            "Give kubelets and CoreDNS the domain {}.\n",
+            escaped(domain)
+        );
+    }
+
+    text + "The backup lacks the servers' files for auditing, admission, authentication and authorization. \
+            Give kube-apiserver those flags too.\n\
+            Kubernetes may replace the pods that release 0.5.0 or earlier has made for a DaemonSet.\n"
 }

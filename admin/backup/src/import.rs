@@ -8,10 +8,12 @@
 mod add_ons;
 mod definitions;
 mod flags;
+mod in_tree;
 mod keys;
 mod kubeadm;
 mod objects;
 mod report;
+mod snapshot;
 mod survey;
 
 use std::fs::{self, File};
@@ -20,14 +22,14 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use kontiki_admin::confirm::Confirm;
 use kontiki_admin::layout::{PEER_PORT, SERVER_DIR};
 use kontiki_admin::{local, machine, net};
 use kontiki_control::storage::encryption;
 use kontiki_data_dir::{durable, format};
+use kontiki_store::bolt::Db;
 use kontiki_store::bolt::rewrite::LiveKeys;
-use kontiki_store::bolt::{Db, trailer};
 use kontiki_store::member::Peer;
 
 use self::flags::Settings;
@@ -38,7 +40,7 @@ use self::report::Report;
 use self::survey::Survey;
 use crate::restore::NewServer;
 use crate::source::Input;
-use crate::{Progress, file, swap};
+use crate::{Progress, swap};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -83,10 +85,13 @@ impl Options {
         confirm: Option<Confirm>,
         check: &dyn Fn(&Path) -> Result<()>,
     ) -> Result<()> {
-        let source = open_verified(snapshot)?;
-        let db = Db::open(&source)?;
+        let source = snapshot::open(snapshot)?;
+        let db = Db::open(&source.file)?;
         let live = LiveKeys::of(&db)?;
-        let plan = self.plan(&live, check)?;
+        let mut plan = self.plan(&live, check)?;
+        if !source.has_checksum {
+            plan.report.warn(snapshot::NO_CHECKSUM.to_owned());
+        }
 
         let text = plan.report.text(&plan.settings.text(), &self.config);
         let unaccepted = plan.report.unaccepted().join(",");
@@ -128,9 +133,17 @@ impl Options {
 
         let draft = tempfile::NamedTempFile::new().context("cannot create a temporary file")?;
         fs::write(&draft, settings.text())?;
-        check(draft.path()).context(
-            "a server would not start with the old settings; --accept leaves out a flag's file",
-        )?;
+        check(draft.path()).map_err(|error| {
+            // The operator has never seen the draft.
+            let why =
+                format!("{error:#}").replace(&*draft.path().to_string_lossy(), "the old settings");
+            let advice = if why.contains("-network") {
+                ""
+            } else {
+                ". --accept leaves out a flag's file"
+            };
+            anyhow!("a server would not start: {why}{advice}")
+        })?;
 
         // This flag comes after the check, because its file is not written yet.
         if keys.unmanaged_encryption().is_some() {
@@ -216,16 +229,18 @@ impl Options {
         };
         let revision = input.verify()?;
 
-        // The settings come first, so that no server can start with the data but without its
-        // authorizers and audit policy.
-        if let Some(text) = plan.keys.unmanaged_encryption() {
-            write(&self.encryption_file()?, text)?;
-        }
-        write(&self.config, &plan.settings.text())?;
+        // A server must find neither the data without its authorizers and audit policy, nor the
+        // settings without data. It refuses to start between the build and the commit.
+        let write_settings = || {
+            if let Some(text) = plan.keys.unmanaged_encryption() {
+                write(&self.encryption_file()?, text)?;
+            }
+            write(&self.config, &plan.settings.text())
+        };
 
         let server = self.new_server(plan)?;
         eprintln!("Writing the store");
-        server.install(&input, revision, data_dir)
+        server.install_with(&input, revision, data_dir, &write_settings)
     }
 
     /// Describes the only member of the new store, at the old API server's address.
@@ -247,23 +262,6 @@ impl Options {
             },
         })
     }
-}
-
-/// Opens a snapshot of etcd, and checks its checksum.
-fn open_verified(snapshot: &Path) -> Result<File> {
-    let name = snapshot.display();
-    let source = File::open(snapshot).with_context(|| format!("cannot read {name}"))?;
-
-    ensure!(
-        !file::is_backup(&source),
-        "{name} is a backup of Kontiki: use `kontiki backup restore`"
-    );
-    ensure!(
-        trailer::is_present(source.metadata()?.len()),
-        "{name} is truncated, or not from `etcdctl snapshot save`"
-    );
-    file::verify_snapshot(&source).with_context(|| format!("{name} is truncated or damaged"))?;
-    Ok(source)
 }
 
 /// Writes the converted snapshot into the data directory, because `/tmp` may be too small. The file

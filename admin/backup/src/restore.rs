@@ -174,6 +174,17 @@ pub(crate) struct NewServer {
 impl NewServer {
     /// Gives it the data of `input`, which is at `revision`. The caller has locked `data_dir`.
     pub(crate) fn install(self, input: &Input<'_>, revision: i64, data_dir: &Path) -> Result<()> {
+        self.install_with(input, revision, data_dir, &|| Ok(()))
+    }
+
+    /// Works like [`Self::install`], and runs `before_commit` when the new data is complete.
+    pub(crate) fn install_with(
+        self,
+        input: &Input<'_>,
+        revision: i64,
+        data_dir: &Path,
+        before_commit: &dyn Fn() -> Result<()>,
+    ) -> Result<()> {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let options = Restore {
             snapshot: Default::default(),
@@ -190,6 +201,7 @@ impl NewServer {
         };
 
         build(&options, input, self.address, self.data_format)
+            .and_then(|()| before_commit())
             .inspect_err(|_| swap::abandon(data_dir))?;
         if let Some(aside) = swap::commit(data_dir)? {
             println!(

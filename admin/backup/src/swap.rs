@@ -126,7 +126,7 @@ pub fn finish_restore(values: &Values) -> Result<()> {
     // A new, empty cluster would look as if all data were lost.
     ensure!(
         !data_dir.join(BUILDING).exists() || data_dir.join("member").exists(),
-        "a restore into {} was interrupted: run `kontiki backup restore` again",
+        "a restore into {} was interrupted: run `kontiki backup restore` again, or the `kontiki import` that began it",
         data_dir.display()
     );
 

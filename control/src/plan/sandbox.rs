@@ -66,7 +66,7 @@ pub(super) fn consulted() -> impl Iterator<Item = Resource> {
         .map(|(group, resource)| resource_of(catalog::kind(group, resource)))
 }
 
-fn resource_of(kind: &Kind) -> Resource {
+pub(super) fn resource_of(kind: &Kind) -> Resource {
     let [group, version, name, plural] =
         [&kind.group, &kind.version, &kind.kind, &kind.resource].map(|text| text.clone().into());
     Resource {
@@ -279,6 +279,22 @@ impl Sandbox {
         }
     }
 
+    /// Applies a JSON merge patch, if the object exists.
+    pub(super) fn patch(&mut self, target: &Target, patch: &Value) {
+        let Some(old) = self.get(target) else {
+            return;
+        };
+
+        let mut new = old.clone();
+        json_patch::merge(&mut new, patch);
+        if new["spec"] != old["spec"] {
+            new["metadata"]["generation"] = (typed::metadata(&old).generation() + 1).into();
+        }
+        if new != old {
+            self.put(&target.resource, new);
+        }
+    }
+
     /// Shows an object to the controllers and the scheduler, if they read its kind.
     pub(super) fn feed(&mut self, resource: &Resource, object: Untyped) {
         macro_rules! watched {
@@ -342,7 +358,7 @@ fn show(view: &mut ClusterView, watched: Watched) {
     }
 }
 
-fn administrator() -> User {
+pub(super) fn administrator() -> User {
     User::new("kontiki:plan", vec![MASTERS.to_owned()])
 }
 

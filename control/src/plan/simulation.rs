@@ -204,7 +204,7 @@ impl<'a> Simulation<'a> {
                 namespace,
                 object,
             } => self.create(resource, namespace, object)?,
-            Action::Patch { target, patch, .. } => self.patch(target, patch),
+            Action::Patch { target, patch, .. } => self.sandbox.patch(target, patch),
             Action::Delete { target, .. } if target.resource == Resource::POD => {
                 if let Some(pod) = self.sandbox.cluster.pods.get(&target.key).cloned()
                     && self.remove(&pod)
@@ -236,21 +236,6 @@ impl<'a> Simulation<'a> {
         };
         let kind = &resource.kind;
         Err(format!("{owner}: a {kind} would be refused: {why}"))
-    }
-
-    fn patch(&mut self, target: &Target, patch: &Value) {
-        let Some(old) = self.sandbox.get(target) else {
-            return;
-        };
-
-        let mut new = old.clone();
-        json_patch::merge(&mut new, patch);
-        if new["spec"] != old["spec"] {
-            new["metadata"]["generation"] = (typed::metadata(&old).generation() + 1).into();
-        }
-        if new != old {
-            self.sandbox.put(&target.resource, new);
-        }
     }
 
     /// Returns whether the pod exists in the real cluster.
@@ -322,14 +307,15 @@ impl<'a> Simulation<'a> {
             .unwrap_or_default()
         {
             if let Action::Patch { target, patch, .. } = action {
-                self.patch(&target, &patch);
+                self.sandbox.patch(&target, &patch);
             }
         }
 
         // Ready for so long that `minReadySeconds` has passed.
         let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": "1900-01-01T00:00:00Z"});
         let patch = json!({"spec": {"nodeName": node}, "status": {"phase": "Running", "conditions": [ready]}});
-        self.patch(&object::target(&Resource::POD, pod.as_ref()), &patch);
+        self.sandbox
+            .patch(&object::target(&Resource::POD, pod.as_ref()), &patch);
     }
 
     fn workload(&mut self, pod: &Pod) -> &mut Workload {

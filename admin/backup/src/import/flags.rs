@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use anyhow::{Context, Result, ensure};
 use kontiki_auth::admission::PLUGINS;
 use kontiki_auth::authentication::token::ISSUER;
-use kontiki_control::cluster_settings::{POD_NETWORK, SERVICE_NETWORK};
+use kontiki_control::cluster_settings::{NODE_PORT_RANGE, POD_NETWORK, SERVICE_NETWORK};
 use kontiki_control::join::client::API_PORT;
 use kontiki_encodings::literal;
 use kontiki_schema::yaml;
@@ -45,14 +45,14 @@ const EXAMINED: &str = "advertise-address allow-privileged api-audiences authori
     kubelet-preferred-address-types proxy-client-cert-file proxy-client-key-file \
     requestheader-allowed-names requestheader-client-ca-file secure-port service-account-issuer \
     service-account-key-file service-account-signing-key-file service-cluster-ip-range \
-    tls-cert-file tls-private-key-file";
+    service-node-port-range tls-cert-file tls-private-key-file";
 
 /// Values with which kube-apiserver does what a server does.
 const EQUIVALENT: &str = "anonymous-auth=true audit-log-format=json audit-log-mode=blocking \
     enable-bootstrap-token-auth=true event-ttl=1h event-ttl=1h0m0s profiling=false \
     requestheader-extra-headers-prefix=X-Remote-Extra- requestheader-group-headers=X-Remote-Group \
     requestheader-username-headers=X-Remote-User service-account-lookup=true \
-    service-node-port-range=30000-32767 storage-backend=etcd3 tls-min-version=VersionTLS12";
+    storage-backend=etcd3 tls-min-version=VersionTLS12";
 
 /// Flags of kube-apiserver that guard nothing.
 const TUNING: &str = "apiserver-count default-not-ready-toleration-seconds \
@@ -151,6 +151,9 @@ fn addresses(api_server: &Component) -> Result<Settings> {
 fn carry_networks(control_plane: &ControlPlane, settings: &mut Settings, report: &mut Report) {
     let services = control_plane.api_server.flag("service-cluster-ip-range");
     settings.set(SERVICE_NETWORK, services.unwrap_or(SERVICE_NETWORK_DEFAULT));
+    if let Some(ports) = control_plane.api_server.flag(NODE_PORT_RANGE) {
+        settings.set(NODE_PORT_RANGE, ports);
+    }
 
     let manager = &control_plane.controller_manager;
     if let Some(pods) = manager.flag("cluster-cidr") {

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kontiki_admin::local::read_text;
 use kontiki_auth::authentication::jwks;
 use kontiki_auth::authentication::token::SigningKey;
@@ -82,6 +85,7 @@ impl Keys {
         let serving = KeyFile::of(api_server, "tls-cert-file")?;
         carry_names(&serving, settings)?;
         keys.check_issuer(&serving, report)?;
+        keys.check_kubelets_authority(api_server, report)?;
 
         keys.add_token_keys(api_server, report)?;
         keys.add_front_proxy(api_server, report)?;
@@ -145,13 +149,38 @@ impl Keys {
         let (leaf, rest) = chain.split_first().with_context(unreadable)?;
 
         let roots = Roots::from_pem(self.authority.text.as_bytes())?;
-        if let Err(error) = roots.verify(leaf, rest, Purpose::Server, UnixTime::now()) {
+        // The new server issues a new certificate, so it does not matter if this one has expired.
+        let end_s = x509::read_first(serving.text.as_bytes(), |it| it.not_after_s.unsigned_abs());
+        let at_s = UnixTime::now().as_secs().min(end_s.unwrap_or(u64::MAX));
+        let at = UnixTime::since_unix_epoch(Duration::from_secs(at_s));
+
+        if let Err(error) = roots.verify(leaf, rest, Purpose::Server, at) {
             let text = format!(
                 "{} is not valid under the CA ({error}). Clients that trust only its issuer will \
                  refuse the new server.",
                 serving.name()
             );
             report.loses("tls-cert-file", text);
+        }
+        Ok(())
+    }
+
+    /// Reports a loss if another CA has issued the kubelets' serving certificates.
+    fn check_kubelets_authority(&self, api_server: &Component, report: &mut Report) -> Result<()> {
+        const FLAG: &str = "kubelet-certificate-authority";
+        let Some(path) = api_server.file(FLAG) else {
+            return Ok(());
+        };
+
+        let file = KeyFile::read(&path)?;
+        let own = fingerprints(&self.authority.text);
+        if fingerprints(&file.text).iter().any(|it| !own.contains(it)) {
+            let text = format!(
+                "{} has another CA than the cluster's. Logs, exec and webhooks fail on kubelets with \
+                 its certificates, until you replace those or set kubelet-insecure-tls.",
+                file.name()
+            );
+            report.loses(FLAG, text);
         }
         Ok(())
     }
@@ -177,7 +206,11 @@ impl Keys {
             for block in pem::blocks(&file.text) {
                 // The block is a private key exactly if a public key can be derived from it.
                 let derived = pem::public_token_keys(&block).ok();
-                let public = bare(derived.as_ref().unwrap_or(&block));
+                let certified = x509::read_first(block.as_bytes(), |it| {
+                    let key = STANDARD.encode(it.key_info());
+                    format!("-----BEGIN PUBLIC KEY-----{key}-----END PUBLIC KEY-----")
+                });
+                let public = bare(derived.as_ref().or(certified.as_ref()).unwrap_or(&block));
                 is_verified |= own.first() == Some(&public);
                 if own.contains(&public) {
                     continue;

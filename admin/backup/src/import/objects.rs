@@ -159,8 +159,24 @@ impl Converter {
         };
         Ok(match object {
             Ok(object) => Entry::Object(resource, object),
+            Err(why @ Unconvertible::FormerVersion(_)) => {
+                let cure = format!(
+                    "kubectl get {} -A -o json | kubectl replace -f -",
+                    resource.name()
+                );
+                let text =
+                    format!("{key}: {why}. To store them anew, run in the old cluster: `{cure}`");
+                Entry::Unreadable(resource, text)
+            }
             Err(why) => Entry::Unreadable(resource, format!("{key}: {why}")),
         })
+    }
+
+    /// Whether the key begins with an API group, as those of all custom resources do.
+    pub(super) fn is_in_a_group(&self, kv: &KeyValue) -> bool {
+        let path = kv.key.strip_prefix(self.prefix.as_bytes());
+        let first = path.and_then(|path| path.split(|&byte| byte == b'/').next());
+        first.is_some_and(|segment| segment.contains(&b'.'))
     }
 
     /// Returns what the new store has for a key. An unreadable object is left out, since the report

@@ -5,8 +5,9 @@ use std::fs::File;
 
 use anyhow::{Result, ensure};
 use kontiki_auth::join_token;
-use kontiki_control::cluster_settings::DISABLE;
-use kontiki_encodings::bytes;
+use kontiki_control::cluster_settings::{CLUSTER_DOMAIN, DISABLE};
+use kontiki_control::plan::rehearsal::{Findings, Harm, Rehearsal};
+use kontiki_encodings::{bytes, yaml};
 use kontiki_kinds::catalog::json_fields::text;
 use kontiki_rules::GIT_VERSION;
 use kontiki_rules::parts::Part;
@@ -14,21 +15,22 @@ use kontiki_schema::typed::{self, core_v1};
 use kontiki_store::bolt::rewrite::LiveKeys;
 use serde_json::Value;
 
-use super::add_ons;
 use super::flags::Settings;
 use super::kubeadm::ControlPlane;
 use super::objects::{Converter, Entry, Resource};
 use super::report::Report;
+use super::{add_ons, in_tree};
 use crate::Progress;
 
 /// How many releases of Kubernetes are supported, up to the one that Kontiki serves.
 const RELEASES: u32 = 4;
+const DEFAULT_DOMAIN: &str = "cluster.local";
 /// kubeadm puts its join tokens into this group.
 const JOIN_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 /// This ClusterRoleBinding approves the nodes of [`JOIN_GROUP`].
 const JOIN_APPROVAL: &str = "kubeadm:node-autoapprove-bootstrap";
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Survey {
     /// The number of readable objects, by resource.
     objects: BTreeMap<String, usize>,
@@ -46,6 +48,13 @@ pub(super) struct Survey {
     bootstrap_tokens: BTreeMap<String, bool>,
     /// Whether [`JOIN_APPROVAL`] exists.
     approves_joins: bool,
+    /// The objects with in-tree volumes that Kubernetes hands to CSI drivers.
+    migrated: Vec<String>,
+    /// The DNS domain that kubeadm gives to kubelets.
+    kubelets_domain: Option<String>,
+    /// The DNS domain with which kubeadm has made the cluster.
+    kubeadms_domain: Option<String>,
+    rehearsal: Rehearsal,
 }
 
 /// The objects of one resource that cannot be converted.
@@ -75,6 +84,16 @@ impl Survey {
             Ok(())
         })?;
 
+        // A definition may come after its objects, which are too many to keep.
+        live.for_each::<anyhow::Error>(&mut |kv| {
+            if converter.is_in_a_group(&kv)
+                && let Entry::Object(resource, object) = converter.read(&kv)?
+            {
+                survey.rehearsal.read_back(&resource.name(), &object);
+            }
+            Ok(())
+        })?;
+
         ensure!(
             survey.objects.contains_key("namespaces"),
             "the snapshot has no readable namespace, so it is not that of a Kubernetes cluster"
@@ -84,6 +103,8 @@ impl Survey {
 
     fn add(&mut self, resource: &Resource, object: &Value) {
         *self.objects.entry(resource.name()).or_default() += 1;
+        self.rehearsal
+            .add(&resource.group, &resource.plural, object);
 
         let is_custom = resource.group.contains('.') && !resource.group.ends_with(".k8s.io");
         if is_custom {
@@ -97,7 +118,21 @@ impl Survey {
             self.competing.entry(*part).or_insert_with(sign);
         }
 
+        if let Some(type_) = in_tree::migrated_type(object) {
+            let path = [metadata.namespace(), name].join("/");
+            let path = path.trim_start_matches('/');
+            self.migrated
+                .push(format!("{} {path} ({type_})", text(object, "/kind")));
+        }
+
         match (resource.plural.as_str(), metadata.namespace(), name) {
+            ("configmaps", "kube-system", "kubelet-config") => {
+                self.kubelets_domain = configured(object, "kubelet", "/clusterDomain");
+            }
+            ("configmaps", "kube-system", "kubeadm-config") => {
+                self.kubeadms_domain =
+                    configured(object, "ClusterConfiguration", "/networking/dnsDomain");
+            }
             ("configmaps", "kube-system", "kube-root-ca.crt") => {
                 let certificates = core_v1::ConfigMap::of(object).data().get("ca.crt");
                 self.root_ca = Some(certificates.unwrap_or_default().to_owned());
@@ -120,7 +155,11 @@ impl Survey {
         };
 
         match secret.type_() {
-            join_token::SECRET_TYPE if metadata.namespace() == join_token::NAMESPACE => {
+            // `kubeadm init --upload-certs` leaves a token that admits nobody.
+            join_token::SECRET_TYPE
+                if metadata.namespace() == join_token::NAMESPACE
+                    && value("usage-bootstrap-authentication") == b"true" =>
+            {
                 let is_for_nodes = value("auth-extra-groups") == JOIN_GROUP.as_bytes();
                 let name = metadata.name().to_owned();
                 self.bootstrap_tokens.insert(name, is_for_nodes);
@@ -163,6 +202,21 @@ impl Survey {
                 &resource,
                 format!("{count} cannot be read, such as {first}."),
             );
+        }
+        if !self.migrated.is_empty() {
+            let text = format!(
+                "Kontiki neither attaches nor provisions in-tree volumes that Kubernetes hands to CSI \
+                 drivers. Replace them with CSI volumes first: {}.",
+                self.migrated.join(", ")
+            );
+            report.loses("in-tree-volumes", text);
+        }
+        eprintln!("Trying the controllers and the scheduler on the objects");
+        add_findings(self.rehearsal.run(), report);
+
+        let domain = self.kubelets_domain.or(self.kubeadms_domain);
+        if let Some(domain) = domain.filter(|it| it != DEFAULT_DOMAIN) {
+            settings.set(CLUSTER_DOMAIN, domain);
         }
         if self.foreign_keys > 0 {
             report.differs(format!(
@@ -221,6 +275,33 @@ impl Survey {
         }
         Ok(())
     }
+}
+
+fn add_findings(findings: Findings, report: &mut Report) {
+    for (harm, titles) in findings {
+        let (name, what) = match harm {
+            Harm::Deleted => ("deletions", "the server would delete"),
+            Harm::Restarted => ("restarts", "the server would replace pods, beginning with"),
+            Harm::Detached => (
+                "detachments",
+                "the server would detach, or stop listing as attached,",
+            ),
+            Harm::Frozen => ("frozen-objects", "the server would refuse every update of"),
+            Harm::Pruned => ("pruned-fields", "the server would leave out fields of"),
+        };
+        report.loses(
+            name,
+            format!("{what} {}.", Vec::from_iter(titles).join(", ")),
+        );
+    }
+}
+
+/// Returns a text from the YAML document that a ConfigMap has under `key`.
+fn configured(config_map: &Value, key: &str, pointer: &str) -> Option<String> {
+    let document = core_v1::ConfigMap::of(config_map).data().get(key)?;
+    let document: Value = yaml::from_slice(document.as_bytes()).ok()?;
+    let text = document.pointer(pointer)?.as_str()?;
+    (!text.is_empty()).then(|| text.to_owned())
 }
 
 /// Returns the minor version, such as 34 for `v1.34.2`.
