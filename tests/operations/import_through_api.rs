@@ -150,6 +150,39 @@ fn a_namespace_comes_over_and_a_second_run_brings_what_has_changed() {
     assert!(error.contains("the same cluster"), "{error}");
 }
 
+#[test]
+fn a_dry_run_names_what_the_target_would_refuse() {
+    let source = Dev::start(1, 0);
+    let target = Dev::start(1, 0);
+    let [old, new] = [&source, &target].map(|dev| dev.kubectl().with("--namespace=shop"));
+    old.run(&["create", "namespace", "shop"]);
+
+    // The target's definition stays, and has a rule that the source's lacks.
+    let definition = SOURCE.split("---").next().unwrap();
+    let strict = "{type: object, required: [spec], properties: {spec: {type: object}}}";
+    old.file("create", definition);
+    new.file("create", &definition.replace("{type: object}", strict));
+    for kubectl in [&old, &new] {
+        kubectl.run(&[
+            "wait",
+            "crd/databases.example.org",
+            "--for=condition=Established",
+        ]);
+    }
+    old.file("create", DATABASE);
+
+    let output = import(&source, &target, "--dry-run").output().unwrap();
+
+    let report = text(&output.stdout);
+    let (_, refused) = report.split_once("WOULD BE REFUSED").expect(&report);
+    assert!(
+        refused.contains("shop/db") && refused.contains("spec: Required value"),
+        "{report}"
+    );
+    assert!(!output.status.success());
+    assert!(!new.succeeds(&["get", "namespace/shop"]));
+}
+
 fn fill(kubectl: &Kubectl) {
     kubectl.run(&["create", "namespace", "shop"]);
     kubectl.run(&["create", "namespace", "bank"]);

@@ -16,6 +16,7 @@ pub(crate) enum Reason {
     HelmChart,
     SystemNamespace,
     NoController,
+    Reserved,
     Finished,
     Scheduled,
     Deleted,
@@ -42,6 +43,9 @@ impl Reason {
             Self::HelmChart => "only k3s installs them; manage their releases with helm",
             Self::SystemNamespace => "of a system namespace, which only --namespace copies",
             Self::NoController => "the object that controls them is not copied",
+            Self::Reserved => {
+                "named or labelled like parts of the control plane; apply your own by hand"
+            }
             Self::Finished => "finished, and would run again",
             Self::Scheduled => "started by a CronJob, and finish in the source",
             Self::Deleted => "being deleted",
@@ -53,10 +57,10 @@ impl Reason {
         }
     }
 
-    /// Whether the report names each object, because the user may have to act. The objects with a
-    /// later reason are only counted.
+    /// Whether the report names each object. The objects with a later reason are only counted: the
+    /// target has its own, or the user has not asked for them.
     pub(crate) fn is_listed(self) -> bool {
-        self <= Self::NoController
+        self <= Self::Deleted
     }
 }
 
@@ -86,6 +90,11 @@ pub(crate) enum Change {
     NotDefault,
     OwnerLost {
         owner: String,
+    },
+    RolloutCompleted,
+    RolloutKept,
+    RolloutReverted {
+        pods: i64,
     },
     RunsInBoth,
     SharedVolume {
@@ -144,6 +153,16 @@ impl Display for Change {
             Self::OwnerLost { owner } => {
                 write!(out, "loses its owner {owner}, which is not copied")
             }
+            Self::RolloutCompleted => out.write_str(
+                "has an unfinished rollout, and starts all pods from its newest template",
+            ),
+            Self::RolloutKept => {
+                out.write_str("has an unfinished rollout, which goes on from its old template")
+            }
+            Self::RolloutReverted { pods } => write!(
+                out,
+                "starts all pods from its OLD template, although {pods} have the new one; delete those again"
+            ),
             Self::RunsInBoth => out.write_str("runs in both clusters until you suspend one"),
             Self::SharedVolume { driver } => {
                 out.write_str("shares its data with the source, so its reclaim policy is Retain")?;

@@ -1,14 +1,26 @@
-//! All requests of a copy: [`read`] of both clusters, and [`write()`] to the target.
+//! All requests of a copy: [`read`] of both clusters, [`try_creations`] in the target, and
+//! [`write()`] to it.
 
 mod reading;
+mod trial;
 mod writing;
 
 use anyhow::Context as _;
+use futures::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::reading::read;
+pub(crate) use self::trial::try_creations;
 pub(crate) use self::writing::write;
-use crate::limits::REQUEST_TIMEOUT;
+use crate::limits::{REQUEST_TIMEOUT, REQUESTS_AT_ONCE};
+
+/// Runs [`REQUESTS_AT_ONCE`] writes at a time, and returns their results in order.
+async fn concurrently<F: Future>(writes: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+    stream::iter(writes)
+        .buffered(REQUESTS_AT_ONCE)
+        .collect()
+        .await
+}
 
 /// Sends a request and parses its answer. If the server refuses, [`refusal`] finds its `Status` in
 /// the error.

@@ -30,6 +30,7 @@ mod origin;
 mod plan;
 mod report;
 mod rewrite;
+mod rollout;
 mod select;
 mod services;
 mod volumes;
@@ -67,7 +68,8 @@ pub async fn plan(
     let reading = Box::pin(driver::read(source, target.clone(), chosen));
     let clusters = reading.await?;
 
-    let decisions = plan::decide(&clusters.source, &clusters.target);
+    let mut decisions = plan::decide(&clusters.source, &clusters.target);
+    decisions.refused = Box::pin(driver::try_creations(&target, &decisions.steps)).await?;
     Ok(Plan { target, decisions })
 }
 
@@ -75,6 +77,11 @@ impl Plan {
     /// Whether there is nothing to write.
     pub fn is_empty(&self) -> bool {
         self.decisions.steps.is_empty()
+    }
+
+    /// Whether all kinds could be read, and the target has refused no object on trial.
+    pub fn is_complete(&self) -> bool {
+        self.decisions.refused.is_empty() && self.decisions.unread.is_empty()
     }
 
     /// Writes to the target, and prints its progress.

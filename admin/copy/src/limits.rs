@@ -17,7 +17,8 @@ pub(crate) const ATTEMPTS_MAX: u32 = 8;
 /// The pause before the second try. It grows by as much with each further try.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A definition that is not established after this has failed.
+/// A definition that is not established after this has failed, and so has a StatefulSet that
+/// lacks pods of its old template. The next run goes on with both.
 pub(crate) const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Within a stage, a line of progress follows this many writes.

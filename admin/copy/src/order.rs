@@ -28,6 +28,8 @@ pub(crate) enum Stage {
     /// These come after the claims, which may be older than the limits, and before the pods, which
     /// get defaults from them.
     LimitRanges,
+    /// The ReplicaSets of unfinished rollouts start their pods at once, so they come late.
+    ActiveRevisions,
     CustomResources,
     OwnedWorkloads,
     Workloads,
@@ -98,6 +100,7 @@ impl fmt::Display for Stage {
             Self::Services => "Services",
             Self::ReaddressedServices => "Services with new addresses",
             Self::LimitRanges => "Limit ranges",
+            Self::ActiveRevisions => "Revisions of unfinished rollouts",
             Self::CustomResources => "Custom resources",
             Self::OwnedWorkloads => "Workloads of operators",
             Self::Workloads => "Workloads",

@@ -4,14 +4,20 @@
 
 use crate::object::{Key, Kind, Object, Objects};
 
-/// Labels by which Kubernetes and the hosted clusters mark what they maintain.
-const SYSTEM_LABELS: [&str; 5] = [
-    "addonmanager.kubernetes.io/mode",
-    "eks.amazonaws.com/component",
+/// Labels by which Kubernetes marks what it maintains.
+const KUBERNETES_LABELS: [&str; 2] = [
     "kube-aggregator.kubernetes.io/automanaged",
-    "kubernetes.azure.com/managedby",
     "kubernetes.io/bootstrapping",
 ];
+
+/// Labels by which hosted clusters mark what they maintain. Published manifests have them too.
+const PROVIDER_LABELS: [&str; 3] = [
+    "addonmanager.kubernetes.io/mode",
+    "eks.amazonaws.com/component",
+    "kubernetes.azure.com/managedby",
+];
+
+const RESERVED_PREFIXES: [&str; 3] = ["eks:", "kubeadm:", "system:"];
 
 /// Objects of `kube-system` that would fight the target's built-in parts.
 const SYSTEM_NAMES: [&str; 8] = [
@@ -42,18 +48,37 @@ pub(crate) fn is_built_in(object: &Object) -> bool {
             name == "kubernetes"
         }
         (_, Some("kube-system")) if SYSTEM_NAMES.contains(&name) => true,
-        (_, namespace) if namespace.is_none_or(is_system_namespace) => {
-            let mut prefixes = ["eks:", "kubeadm:", "system:"].iter();
-            prefixes.any(|prefix| name.starts_with(prefix))
+        (_, Some(namespace)) if is_system_namespace(namespace) => {
+            has_reserved_prefix(object) || has_provider_label(object)
         }
         _ => false,
     };
 
     has_reserved_name
-        || SYSTEM_LABELS.iter().any(|it| object.label(it).is_some())
+        || KUBERNETES_LABELS.iter().any(|it| object.label(it).is_some())
         || object.annotation("apf.kubernetes.io/autoupdate-spec") == Some("true")
         // A bootstrap token would let the source's machines join the target.
         || object.text("/type") == Some("bootstrap.kubernetes.io/token")
+}
+
+/// Whether the object is named or labelled like a part of the control plane, but may be a user's.
+pub(crate) fn looks_built_in(object: &Object, namespace: Option<&Object>) -> bool {
+    match (object.kind(), object.namespace()) {
+        (Kind::Namespace, _) => false,
+        (_, None) => has_reserved_prefix(object) || has_provider_label(object),
+        // A provider labels its own namespaces too.
+        (_, Some(_)) => has_provider_label(object) && namespace.is_some_and(has_provider_label),
+    }
+}
+
+fn has_reserved_prefix(object: &Object) -> bool {
+    RESERVED_PREFIXES
+        .iter()
+        .any(|it| object.name().starts_with(it))
+}
+
+fn has_provider_label(object: &Object) -> bool {
+    PROVIDER_LABELS.iter().any(|it| object.label(it).is_some())
 }
 
 /// Whether a controller of the target makes the object again.

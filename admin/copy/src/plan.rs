@@ -9,13 +9,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, OwnerRe
 
 use crate::clusters::{Outlook, Source, Target};
 use crate::difference::{Change, Reason};
-use crate::mark;
 use crate::object::{Key, Kind, Object};
 use crate::order::Stage;
 use crate::rewrite::{Rewritten, rewrite};
 use crate::select::{Selection, select};
 use crate::services::Allocations;
 use crate::volumes::Volumes;
+use crate::{mark, rollout};
 
 /// The field manager of a copy, until the managers of its original are restored.
 pub(crate) const FIELD_MANAGER: &str = "kontiki-import";
@@ -33,6 +33,8 @@ pub(crate) struct Decisions {
     pub left_out: BTreeMap<Key, Reason>,
     pub unread: BTreeMap<String, String>,
     pub aggregated: BTreeSet<String>,
+    /// The target's reason for each object that it has refused on trial.
+    pub refused: BTreeMap<Key, String>,
 }
 
 /// The write of one object.
@@ -40,6 +42,8 @@ pub(crate) struct Step {
     pub stage: Stage,
     pub action: Action,
     pub copy: Object,
+    /// What is created first, and then updated to `copy`. See [`rollout::earlier_state`].
+    pub earlier: Option<Object>,
     /// The uid of the original.
     pub uid: String,
     /// The owners that are copied too, with their uids in the source.
@@ -144,6 +148,19 @@ impl Planner<'_> {
             decisions.note(&key, losses);
         }
 
+        let source = &self.source.objects;
+        if rollout::keeps_replicas(original, source) {
+            copy.fields["spec"]["replicas"] = original.fields["spec"]["replicas"].clone();
+            stage = Stage::ActiveRevisions;
+        }
+        // An earlier run may have left the copy in that state.
+        let present = self.target.objects.get(&key);
+        let earlier = rollout::earlier_state(original, source)
+            .filter(|earlier| present.is_none_or(|it| mark::is_current(it, earlier)));
+        if action == Action::Create {
+            decisions.note(&key, rollout::change(original, source));
+        }
+
         // A definition is the only object that is selected without the Service that it calls.
         if !self.outlook.has_services_of(original) {
             decisions.note(&key, [Change::NoConversion]);
@@ -159,10 +176,18 @@ impl Planner<'_> {
             stage,
             action,
             copy,
+            earlier: earlier.map(|earlier| self.marked_copy(&earlier)),
             uid: original.uid().to_owned(),
             owners: owners.kept,
             managers: managers(original),
         });
+    }
+
+    /// The mark is that of the earlier state, so the next run updates a copy that has stayed so.
+    fn marked_copy(&self, earlier: &Object) -> Object {
+        let mut copy = rewrite(earlier, &self.target.objects).copy;
+        mark::set(&mut copy, earlier, &self.source.cluster);
+        copy
     }
 
     fn owners(&self, original: &Object) -> Owners {

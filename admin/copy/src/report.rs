@@ -29,7 +29,11 @@ impl Display for Decisions {
             out,
             "Not copied, because the source did not list them",
             unread,
-        )
+        )?;
+
+        let refused = self.refused.iter();
+        let refused = refused.map(|(key, reason)| format!("{key}: {reason}"));
+        section(out, "WOULD BE REFUSED by the target", refused)
     }
 }
 

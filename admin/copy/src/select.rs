@@ -141,6 +141,8 @@ fn exclusion(object: &Object, source: &Source) -> Option<Reason> {
         Some(Reason::Deleted)
     } else if origin::is_built_in(object) {
         Some(Reason::BuiltIn)
+    } else if origin::looks_built_in(object, namespace) {
+        Some(Reason::Reserved)
     } else if k3s::is_internal(object) && object.resource.kind == "HelmChart" {
         Some(if k3s::is_packaged(object) {
             Reason::K3s

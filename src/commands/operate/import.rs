@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use kontiki_admin::confirm::Confirm;
 use kontiki_admin::kubeconfig::Source;
 use kontiki_admin::net;
@@ -60,6 +60,7 @@ impl Arguments {
         let plan = kontiki_copy::plan(source, target.client().await?, &self.copy).await?;
         if self.dry_run {
             println!("{plan}\nThis was a dry run: nothing was changed.");
+            ensure!(plan.is_complete(), "the copy would be incomplete");
             return Ok(());
         }
 

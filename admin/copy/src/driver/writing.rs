@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, bail, ensure};
-use futures::{StreamExt as _, stream};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kontiki_rules::text::escaped;
 use kube::Client;
@@ -15,10 +14,9 @@ use kube::api::{GetParams, Patch, PatchParams};
 use kube::core::Request;
 use serde_json::{Value, json};
 
-use super::{refusal, send};
-use crate::limits::{
-    ATTEMPTS_MAX, ESTABLISH_TIMEOUT, PROGRESS_INTERVAL, REQUESTS_AT_ONCE, RETRY_DELAY,
-};
+use super::{concurrently, refusal, send};
+use crate::difference::Change;
+use crate::limits::{ATTEMPTS_MAX, ESTABLISH_TIMEOUT, PROGRESS_INTERVAL, RETRY_DELAY};
 use crate::object::{Key, Kind, Object};
 use crate::plan::{self, Action, Decisions, FIELD_MANAGER, Step};
 use crate::{mark, rewrite, services};
@@ -43,14 +41,6 @@ pub(crate) async fn write(client: Client, decisions: Decisions) -> anyhow::Resul
     }
 
     conclude(&writer.failures, decisions.unread.len())
-}
-
-/// Runs [`REQUESTS_AT_ONCE`] writes at a time, and returns their results in order.
-async fn concurrently<F: Future>(writes: impl IntoIterator<Item = F>) -> Vec<F::Output> {
-    stream::iter(writes)
-        .buffered(REQUESTS_AT_ONCE)
-        .collect()
-        .await
 }
 
 /// Prints the failures, and fails unless the copy is complete.
@@ -142,13 +132,23 @@ impl<'a> Writer<'a> {
         );
         copy.metadata.owner_references = Some(self.owners(step));
 
+        let mut action = step.action;
+        if let Some(earlier) = &step.earlier {
+            self.start_with(earlier, &copy).await?;
+            action = Action::Update;
+        }
+
         let written = loop {
-            let error = match retry(|| self.put(&copy, step.action)).await {
+            let error = match retry(|| self.put(&copy, action)).await {
                 Ok(written) => break written,
                 Err(error) => error,
             };
-            if !give_up_addresses(&mut copy, &error) {
+            let changes = give_up_addresses(&mut copy, &error);
+            if changes.is_empty() {
                 return Err(error);
+            }
+            for change in changes {
+                println!("{}", escaped(&format!("{} {change}", copy.key())));
             }
         };
 
@@ -157,9 +157,33 @@ impl<'a> Writer<'a> {
             .context("cannot restore its field managers")?;
 
         if copy.kind() == Kind::Definition {
-            self.await_established(&copy).await?;
+            let is_established = |it: &Object| it.has_condition("Established");
+            self.await_state(&copy, is_established)
+                .await
+                .context("it is not established; its conditions say why")?;
         }
         Ok(written.uid().to_owned())
+    }
+
+    /// Creates a StatefulSet in its earlier state, and waits until it has all its pods.
+    async fn start_with(&self, earlier: &Object, copy: &Object) -> anyhow::Result<()> {
+        let mut earlier = earlier.clone();
+        earlier
+            .metadata
+            .owner_references
+            .clone_from(&copy.metadata.owner_references);
+        retry(|| self.put(&earlier, Action::Create)).await?;
+
+        // A pod that is created after the update would get the new template.
+        let has_all_pods = |set: &Object| {
+            let count = |pointer| set.fields.pointer(pointer).and_then(Value::as_i64);
+            set.text("/status/currentRevision")
+                .is_some_and(|name| !name.is_empty())
+                && count("/status/currentReplicas").unwrap_or(0)
+                    >= count("/spec/replicas").unwrap_or(1)
+        };
+        let started = self.await_state(&earlier, has_all_pods).await;
+        started.context("it keeps its old template until all its pods exist")
     }
 
     /// Gives the copy its original's field managers. The copy's `uid` keeps the patch from hitting
@@ -233,16 +257,20 @@ impl<'a> Writer<'a> {
         retry(add_missing).await.context("cannot set its owners")
     }
 
-    async fn await_established(&self, definition: &Object) -> anyhow::Result<()> {
+    async fn await_state(
+        &self,
+        object: &Object,
+        is_reached: fn(&Object) -> bool,
+    ) -> anyhow::Result<()> {
         let polling = async {
-            while !self.get(definition).await?.has_condition("Established") {
+            while !is_reached(&self.get(object).await?) {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             Ok(())
         };
         match tokio::time::timeout(ESTABLISH_TIMEOUT, polling).await {
             Ok(result) => result,
-            Err(_) => bail!("it is not established; its conditions say why"),
+            Err(_) => bail!("no change within {ESTABLISH_TIMEOUT:?}"),
         }
     }
 
@@ -254,17 +282,7 @@ impl<'a> Writer<'a> {
 
     /// Creates the object, or replaces the target's object with the name `replaced`.
     async fn store(&self, object: &Object, replaced: Option<&str>) -> anyhow::Result<Object> {
-        let path = object.resource.path(object.namespace());
-        // Validation is strict, because a field that the target does not know may be a guard.
-        let query = format!("fieldManager={FIELD_MANAGER}&fieldValidation=Strict");
-        let request = match replaced {
-            None => http::Request::post(format!("{path}?{query}")),
-            Some(name) => http::Request::put(format!("{path}/{}?{query}", encoded(name))),
-        };
-
-        let request = request.header(http::header::CONTENT_TYPE, "application/json");
-        let request = request.body(serde_json::to_vec(&object.to_json())?)?;
-        let answer = send(&self.client, request).await?;
+        let answer = send(&self.client, store_request(object, replaced, "")?).await?;
         Ok(Object::parse(object.resource.clone(), answer)?)
     }
 
@@ -277,6 +295,24 @@ impl<'a> Writer<'a> {
         let request = requests(object).patch(object.name(), &parameters, &patch)?;
         send::<Value>(&self.client, request).await.map(drop)
     }
+}
+
+/// Builds the request of [`Writer::store`], with `more` at the end of its query.
+pub(super) fn store_request(
+    object: &Object,
+    replaced: Option<&str>,
+    more: &str,
+) -> anyhow::Result<http::Request<Vec<u8>>> {
+    let path = object.resource.path(object.namespace());
+    // Validation is strict, because a field that the target does not know may be a guard.
+    let query = format!("fieldManager={FIELD_MANAGER}&fieldValidation=Strict{more}");
+    let request = match replaced {
+        None => http::Request::post(format!("{path}?{query}")),
+        Some(name) => http::Request::put(format!("{path}/{}?{query}", encoded(name))),
+    };
+
+    let request = request.header(http::header::CONTENT_TYPE, "application/json");
+    Ok(request.body(serde_json::to_vec(&object.to_json())?)?)
 }
 
 fn requests(object: &Object) -> Request {
@@ -309,21 +345,17 @@ where
     attempt().await
 }
 
-/// Removes from a Service each address or port that the target has refused, and prints the changes.
-/// Returns whether the Service has changed, so that another attempt may succeed.
-fn give_up_addresses(service: &mut Object, error: &anyhow::Error) -> bool {
+/// Removes from a Service each address or port that the target has refused, and returns the
+/// changes. After one, another attempt may succeed.
+pub(super) fn give_up_addresses(service: &mut Object, error: &anyhow::Error) -> Vec<Change> {
     let Some(status) = refusal(error).filter(|_| service.kind() == Kind::Service) else {
-        return false;
+        return Vec::new();
     };
 
     let causes = status.details.iter().flat_map(|details| &details.causes);
-    let changes: Vec<_> = causes
+    causes
         .flat_map(|it| services::give_up(service, &it.field))
-        .collect();
-    for change in &changes {
-        println!("{}", escaped(&format!("{} {change}", service.key())));
-    }
-    !changes.is_empty()
+        .collect()
 }
 
 #[cfg(test)]

@@ -196,7 +196,7 @@ fn what_is_finished_deleted_or_the_clusters_own_is_left_out() {
             CronJob a/nightly: RunsInBoth
             Job a/running: StartsOver
             CustomResourceDefinition widgets.example.org: NoConversion
-            BuiltIn: ClusterRole system:node
+            Reserved: ClusterRole system:node
             Generated: ConfigMap a/kube-root-ca.crt
             NoController: ConfigMap a/log
             NoController: ConfigMap a/of-log
@@ -582,5 +582,61 @@ fn the_copies_of_another_source_are_not_overwritten() {
         &expect![[r#"
         Exists: ConfigMap a/settings
     "#]],
+    );
+}
+
+#[test]
+fn a_providers_label_counts_only_outside_the_namespaces_of_users() {
+    let label = "{metadata: {labels: {addonmanager.kubernetes.io/mode: Reconcile}}}";
+    let source = format!(
+        "Namespace a
+        Namespace provider {label}
+        ConfigMap a/c {label}
+        ConfigMap provider/c {label}
+        ConfigMap kube-system/c {label}
+        rbac.authorization.k8s.io/ClusterRole r {label}"
+    );
+
+    check(
+        &decided(&[], &source, ""),
+        &expect![[r#"
+            Create Namespace a
+            Create Namespace provider
+            Create ConfigMap a/c
+            Reserved: ClusterRole r
+            BuiltIn: ConfigMap kube-system/c
+            Reserved: ConfigMap provider/c
+        "#]],
+    );
+}
+
+#[test]
+fn an_unfinished_rollout_starts_from_its_old_template() {
+    let source = "
+        apps/Deployment a/done {status: {replicas: 2, updatedReplicas: 2}}
+        apps/ReplicaSet a/done-1 {metadata: {controller: apps/Deployment done}, spec: {replicas: 2}}
+        apps/Deployment a/held {status: {replicas: 3, updatedReplicas: 1}}
+        apps/ReplicaSet a/held-1 {metadata: {controller: apps/Deployment held}, spec: {replicas: 2}}
+        apps/StatefulSet a/db {spec: {template: {spec: new}}, status: {replicas: 3, currentRevision: db-1}}
+        apps/ControllerRevision a/db-1 {metadata: {controller: apps/StatefulSet db},
+        + data: {spec: {template: {$patch: replace, spec: old}}}}";
+
+    let decisions = decided(&[], source, "");
+
+    let step = |name| {
+        decisions
+            .steps
+            .iter()
+            .find(|it| it.copy.name() == name)
+            .unwrap()
+    };
+    assert_eq!(step("done-1").copy.fields["spec"]["replicas"], 0);
+    assert_eq!(step("held-1").copy.fields["spec"]["replicas"], 2);
+    let earlier = step("db").earlier.as_ref().unwrap();
+    assert_eq!(earlier.fields["spec"]["template"], json!({"spec": "old"}));
+    let named = decisions.changes.iter().map(|(key, _)| key.to_string());
+    assert_eq!(
+        Vec::from_iter(named),
+        ["Deployment a/held", "StatefulSet a/db"]
     );
 }
