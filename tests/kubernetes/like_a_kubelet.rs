@@ -287,3 +287,27 @@ fn a_local_disk_is_formatted_only_while_it_is_blank() {
         );
     }
 }
+
+#[test]
+fn volumes_in_memory_stay_out_of_swap() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let node = start_node(&mut network, dir.path());
+    // Before Linux 6.4, the pod must start without the option.
+    let probe = node.run("mount -t tmpfs -o noswap tmpfs /mnt");
+    let expected = if probe.status.success() { "2\n" } else { "0\n" };
+
+    let mounts = json!([{"name": "memory", "mountPath": "/memory"}]);
+    run_pod(
+        &node,
+        json!({
+            "containers": [container("c", "true", json!({"volumeMounts": mounts}))],
+            "volumes": [{"name": "memory", "emptyDir": {"medium": "Memory"}}],
+        }),
+    );
+
+    let count = "exec p -- grep -cE '(/memory|/serviceaccount) .*noswap' /proc/mounts || true";
+    assert_eq!(node.kubectl(count), expected);
+    node.lose_pods();
+    node.succeed("! grep /run/kontiki /proc/mounts");
+}

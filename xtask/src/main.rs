@@ -32,6 +32,7 @@ mod kubeadm;
 mod layers;
 mod limits;
 mod model;
+mod neighbours;
 mod new_items;
 mod oracle;
 mod passed;
@@ -89,6 +90,7 @@ cargo xtask <command>
   program-test     run PostgreSQL, systemd, buildah, OpenVPN, strace, the node exporter and rsyslog in pods
   add-ons [--only NAME]  run cert-manager, Kyverno, Flux, Velero, Cilium and the other add-ons of
                    docs/reference/add-ons.md; compare DNS with CoreDNS and Ingresses with nginx (needs Go and micromamba)
+  neighbour-test   run a node beside firewalld, ufw and Docker, and compare the Ingress proxy with nginx (needs root)
   kubelet-test     follow docs/guide/kubelet.md with a stock kubelet, kube-proxy and containerd (needs Go and micromamba)
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
@@ -170,6 +172,7 @@ fn main() -> ExitCode {
         "kubeadm-test" => kubeadm::test(&rest),
         "vm-test" => vm::test(&rest),
         "systemd-test" => crate::systemd::test(&rest),
+        "neighbour-test" => neighbours::test(),
         "upgrade-test" => upgrade::test(&rest),
         "containerd-test" => containerd::test(&rest),
         "s3-test" => s3::test(&rest),

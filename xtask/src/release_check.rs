@@ -27,6 +27,7 @@ const SUITES: &[Suite] = &[
     suite("upgrade-test", "upgrade-test", PROGRAM),
     suite("clients", "clients", PROGRAM),
     suite("kubelet-test", "kubelet-test", TREE),
+    suite("neighbour-test", "neighbour-test", PROGRAM),
     suite("admission-test", "admission-test", PROGRAM),
     suite("plan-test", "plan-test", PROGRAM),
     suite("controller-test", "controller-test", PROGRAM),

@@ -53,6 +53,37 @@ pub fn debian() -> Result<PathBuf, Failure> {
     result.map(|()| archive)
 }
 
+/// Returns the root directory of a Debian 13 with the firewalls and proxies that a node may meet.
+pub(crate) fn neighbours() -> Result<PathBuf, Failure> {
+    // debootstrap cannot resolve the virtual package `logind`, which `libpam-systemd` provides.
+    const PACKAGES: &str = "firewalld,dbus,libpam-systemd,nftables,iptables,ufw,docker.io,nginx";
+
+    debian_13("debian-13-neighbours", PACKAGES)
+}
+
+/// Returns the root directory of a Debian 13 with further packages, from the cache if possible.
+/// Other packages need another `name`.
+pub fn debian_13(name: &str, packages: &str) -> Result<PathBuf, Failure> {
+    let images = cache().join("images");
+    let root = images.join(name);
+    if root.is_dir() {
+        return Ok(root);
+    }
+
+    step("installing Debian 13 with debootstrap (once per machine, about two minutes)");
+    create_dir(&images)?;
+    let partial = root.with_extension(std::process::id().to_string());
+    let result =
+        debootstrap(&[&format!("--include={packages}")], "trixie", &partial).and_then(|()| {
+            let _ = fs::remove_dir_all(partial.join("var/cache/apt/archives"));
+            fs::rename(&partial, &root)
+                .map_err(|error| Failure::new(format!("cannot keep Debian 13: {error}")))
+        });
+
+    let _ = fs::remove_dir_all(&partial);
+    result.map(|()| root)
+}
+
 /// An image with the demonstration's programs as this machine has them, and their libraries.
 pub fn of_this_machine() -> Result<PathBuf, Failure> {
     let mut files = BTreeSet::new();

@@ -5,12 +5,17 @@ mod probes;
 pub mod test_tools;
 
 use std::fs;
+use std::io::{self, IsTerminal as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use self::advice::Distribution;
 use crate::pinned::{self, DEBIAN_12, DEBIAN_13, Release};
 use crate::process::{Failure, cache, create_dir, entries, is_ci, on_path, run, step};
+
+/// How long a terminal shows which packages will be installed.
+const NOTICE: Duration = Duration::from_secs(10);
 
 /// What a command needs from the distribution, and which pinned programs.
 #[derive(Clone, Copy)]
@@ -367,6 +372,11 @@ pub fn ensure(needs: Needs) -> Result<(), Failure> {
 
 /// [`ensure`] for the demonstration, which takes any kubectl.
 pub fn ensure_demo() -> Result<(), Failure> {
+    // Said now, and not after the build.
+    if let Some(obstacle) = probes::overlayfs_obstacle(&[&std::env::temp_dir()]) {
+        return Err(Failure::new(obstacle));
+    }
+
     install(&[COMPILERS, &[KUBECTL]], user_namespace_ban())?;
     if on_path("kubectl").is_none() {
         DEBIAN_13.ensure()?;
@@ -377,6 +387,9 @@ pub fn ensure_demo() -> Result<(), Failure> {
 /// [`ensure`] for the tests. Where nothing can be installed, only the compilers are required, and
 /// [`test_tools`] says which tests to skip.
 pub fn ensure_tests() -> Result<(), Failure> {
+    if let Some(obstacle) = obstacle_to_pods() {
+        step(&format!("some tests will be skipped, because {obstacle}"));
+    }
     if can_install() || is_ci() {
         return ensure(TESTS);
     }
@@ -394,6 +407,11 @@ pub fn ensure_tests() -> Result<(), Failure> {
         step(&format!("some tests will be skipped, because {advice}"));
     }
     Ok(())
+}
+
+/// Tests keep their nodes in both directories.
+fn obstacle_to_pods() -> Option<String> {
+    probes::overlayfs_obstacle(&[&std::env::temp_dir(), Path::new("/var/tmp")])
 }
 
 fn can_install() -> bool {
@@ -432,9 +450,14 @@ fn install(needs: &[&[Need]], sysctl: Option<String>) -> Result<(), Failure> {
         .iter()
         .flat_map(|need| need.package.split(' '))
         .collect();
+    announce_installation();
+
     update_package_lists()?;
     run(apt_get()
-        .args(["--quiet", "--yes", "--no-install-recommends", "install"])
+        .args(["--quiet", "--yes", "--no-install-recommends"])
+        // By default, apt also upgrades the packages that have the same source.
+        .args(["--option", "APT::Get::Upgrade-By-Source-Package=false"])
+        .arg("install")
         .args(&packages))?;
     match missing.iter().find(|need| !need.is_met()) {
         None => Ok(()),
@@ -442,6 +465,15 @@ fn install(needs: &[&[Need]], sysctl: Option<String>) -> Result<(), Failure> {
             "{} is still missing after installing {}",
             need.what, need.package
         ))),
+    }
+}
+
+/// Gives a person the time to refuse.
+fn announce_installation() {
+    step("these packages will be installed on this machine with apt-get, and stay");
+    if io::stdin().is_terminal() {
+        step(&format!("press Ctrl-C within {NOTICE:?} to prevent that"));
+        std::thread::sleep(NOTICE);
     }
 }
 

@@ -3,18 +3,17 @@
 //! The guest is a whole Debian with its own kernel. `systemd.sh` runs there as a service, on two
 //! boots.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::process::{Failure, cache, create_dir, step, tools};
+use crate::process::{Failure, cache, step, tools};
 use crate::vm::guest::{install, write};
 use crate::vm::machine::{Architecture, Machine};
 use crate::vm::{Scratch, guest, machine, quietly};
 use crate::{dist, programs, rootfs, setup};
 
 /// The packages beside the base system. The network is managed as in Debian's cloud images.
-const PACKAGES: &str = "--include=linux-image-cloud-amd64,systemd,systemd-sysv,systemd-resolved,dbus,ca-certificates,libstdc++6,\
+const PACKAGES: &str = "linux-image-cloud-amd64,systemd,systemd-sysv,systemd-resolved,dbus,ca-certificates,libstdc++6,\
     dbus-user-session,libpam-systemd,uidmap,slirp4netns";
 /// Size of the disk. The file is sparse.
 const DISK_SIZE: &str = "8G";
@@ -74,11 +73,10 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
 
     let root = scratch.0.join("root");
     let disk = scratch.0.join("disk");
-    quietly(
-        Command::new("cp")
-            .arg("--archive")
-            .args([&debian_13()?, &root]),
-    )?;
+    quietly(Command::new("cp").arg("--archive").args([
+        &rootfs::debian_13("debian-13-with-sessions", PACKAGES)?,
+        &root,
+    ]))?;
     fill(&root, &package)?;
     guest::make_disk(&root, &disk, DISK_SIZE)?;
 
@@ -100,25 +98,6 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
         step(&format!("virtual machine: Debian 13, {boot} boot"));
         machine::run(&machine)
     })
-}
-
-/// Returns the root directory, from the cache if possible.
-fn debian_13() -> Result<PathBuf, Failure> {
-    let images = cache().join("images");
-    let root = images.join("debian-13-with-sessions");
-    if !root.is_dir() {
-        step("installing Debian 13 with debootstrap (once per machine, about two minutes)");
-        create_dir(&images)?;
-        let partial = root.with_extension(std::process::id().to_string());
-        let result = rootfs::debootstrap(&[PACKAGES], "trixie", &partial).and_then(|()| {
-            let _ = fs::remove_dir_all(partial.join("var/cache/apt/archives"));
-            fs::rename(&partial, &root)
-                .map_err(|error| Failure::new(format!("cannot keep Debian 13: {error}")))
-        });
-        let _ = fs::remove_dir_all(&partial);
-        result?;
-    }
-    Ok(root)
 }
 
 fn fill(root: &Path, package: &Path) -> Result<(), Failure> {

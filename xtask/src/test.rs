@@ -9,7 +9,7 @@ use crate::runner::report::Report;
 use crate::runner::{self, Test};
 use crate::setup::test_tools::Missing;
 use crate::verdict::Verdict;
-use crate::{aarch64, dist, etcd, pinned, programs, setup, suites, tiers, vm, web_view};
+use crate::{aarch64, dist, etcd, pinned, programs, rootfs, setup, suites, tiers, vm, web_view};
 
 /// Tests that are built and have what they need.
 pub struct Selection {
@@ -166,6 +166,9 @@ impl Selection {
                 pinned::from_conda_forge(pinned::KUBELET, "kubelet")?,
             ));
         }
+        if has(tiers::NEIGHBOURS) && setup::is_root() {
+            variables.push(("KONTIKI_NEIGHBOURS", rootfs::neighbours()?));
+        }
         if has(tiers::RESTIC) {
             variables.extend([
                 (
@@ -231,11 +234,12 @@ impl Selection {
                 .and_then(|clients| clients.missing_toolchain(&test.title));
             let missing = missing
                 .or((tiers::needs_go(&test.title) && on_path("go").is_none()).then_some("Go"));
-            let lacks_root = tiers::needs_root(&test.title) && !setup::is_root();
+            let needs_root = tiers::needs_root(&test.title);
+            let lacks_root = needs_root && !setup::is_root();
             let reason = match missing {
                 _ if lacks_root => "it needs root".to_owned(),
                 Some(toolchain) => format!("{toolchain} is not installed"),
-                None => match tools.reason_to_skip(&test.title) {
+                None => match tools.reason_to_skip(&test.title, needs_root) {
                     Some(reason) => reason,
                     None => return true,
                 },

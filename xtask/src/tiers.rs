@@ -33,6 +33,8 @@ pub const ETCD_GO: &str = "e2e clients::etcd_go::every_release_";
 pub const PATRONI: &str = "e2e clients::patroni::";
 /// Tests that need a kubelet, kube-proxy and containerd.
 pub const KUBELET: &str = "e2e kubernetes::stock_kubelet::";
+/// Tests that need Debian 13's firewalls, Docker and nginx.
+pub const NEIGHBOURS: &str = "e2e kubernetes::neighbours::";
 /// Tests that need restic and SeaweedFS.
 pub const RESTIC: &str = "e2e examples::restic::";
 /// Tests of the programs in `examples/`, which have to be built first.
@@ -44,7 +46,7 @@ const FAILOVER_SPEED: &str = "e2e kubernetes::failover::speed::";
 const SERVICES_SPEED: &str = "node-agent/runtime services::one_change_among_thousands_";
 
 /// Tests of neither tier: they run when a command or a filter names them.
-const ON_REQUEST: &[&str] = &[ETCD_GO, PATRONI, KUBELET, RESTIC];
+const ON_REQUEST: &[&str] = &[ETCD_GO, PATRONI, KUBELET, NEIGHBOURS, RESTIC];
 
 /// The slow tier. `release-check` runs all of it, and CI only the [`GUARDS`].
 const SLOW: &[&str] = &[
@@ -65,6 +67,7 @@ const SLOW: &[&str] = &[
     "e2e examples::visits::",
     "e2e kubernetes::api_faults::servers::",
     "e2e kubernetes::api_faults::storage::",
+    "e2e kubernetes::cluster_settings::",
     "e2e kubernetes::control_on_etcd::",
     "e2e kubernetes::controllers::",
     "e2e kubernetes::cut_off::",
@@ -82,6 +85,7 @@ const SLOW: &[&str] = &[
     "e2e kubernetes::network::",
     "e2e kubernetes::node::",
     "e2e kubernetes::outside_services::",
+    "e2e kubernetes::overlayfs::",
     "e2e kubernetes::plan::",
     "e2e kubernetes::pods::",
     "e2e kubernetes::server_flags::",
@@ -155,6 +159,7 @@ const GUARDS: &[&str] = &[
     "e2e operations::upgrade::access::",
     // What every new user does.
     "e2e kubernetes::first_hour::",
+    "e2e kubernetes::overlayfs::",
     "e2e operations::restarts::",
     // All that guards stored data and acknowledged writes.
     "e2e compatibility::",

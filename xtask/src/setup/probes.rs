@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::process::{entries, on_path};
+use crate::process::{entries, on_path, output};
 
 /// A `sysctl` by which a distribution keeps users from creating user namespaces.
 struct Switch {
@@ -119,6 +119,27 @@ pub(super) fn user_namespace_ban() -> Option<String> {
         is_set && !is_lifted(switch.name)
     })?;
     Some(format!("{}={}", ban.name, ban.allowing))
+}
+
+/// Says what to mount if directories are on overlayfs, as they are in most containers.
+pub(super) fn overlayfs_obstacle(directories: &[&Path]) -> Option<String> {
+    let is_on_overlayfs = |directory: &Path| {
+        let mut stat = Command::new("stat");
+        stat.args(["--file-system", "--format=%T"]).arg(directory);
+        output(&mut stat).is_ok_and(|kind| kind.trim() == "overlayfs")
+    };
+    let mounts: Vec<String> = directories
+        .iter()
+        .filter(|directory| is_on_overlayfs(directory))
+        .map(|directory| format!("mount -t tmpfs tmpfs {}", directory.display()))
+        .collect();
+
+    (!mounts.is_empty()).then(|| {
+        format!(
+            "overlayfs cannot hold the writable layers of containers. Mount volumes, or run: {}",
+            mounts.join("; ")
+        )
+    })
 }
 
 /// Whether a 64-bit little-endian ELF program names no dynamic loader, and so runs in an image

@@ -4,7 +4,7 @@
 //! The pinned programs are not listed: a test that asks the harness for a missing program skips
 //! itself.
 
-use super::{TEST_TOOLS, unmet, user_namespace_ban};
+use super::{TEST_TOOLS, obstacle_to_pods, unmet, user_namespace_ban};
 
 const REGISTRY: &str = "e2e kubernetes::node::registry::";
 const ROOTLESS: &str = "e2e kubernetes::dev::rootless::";
@@ -128,6 +128,7 @@ const IN_USER_NAMESPACES: &[&str] = &[
 pub struct Missing {
     packages: Vec<&'static str>,
     bans_user_namespaces: bool,
+    obstacle_to_pods: Option<String>,
 }
 
 impl Missing {
@@ -138,13 +139,17 @@ impl Missing {
                 .map(|need| need.package)
                 .collect(),
             bans_user_namespaces: user_namespace_ban().is_some(),
+            obstacle_to_pods: obstacle_to_pods(),
         }
     }
 
-    pub fn reason_to_skip(&self, title: &str) -> Option<String> {
+    pub fn reason_to_skip(&self, title: &str, needs_root: bool) -> Option<String> {
         let is_among = |patterns: &[&str]| patterns.iter().any(|start| title.starts_with(start));
         if self.bans_user_namespaces && is_among(IN_USER_NAMESPACES) {
             return Some("user namespaces are not allowed".to_owned());
+        }
+        if self.obstacle_to_pods.is_some() && (needs_root || is_among(IN_USER_NAMESPACES)) {
+            return self.obstacle_to_pods.clone();
         }
 
         let mut missing = USERS
@@ -180,10 +185,27 @@ mod tests {
         let missing = Missing {
             packages: vec!["skopeo"],
             bans_user_namespaces: false,
+            obstacle_to_pods: None,
         };
 
-        let reason = missing.reason_to_skip("e2e kubernetes::node::registry::a");
+        let reason = missing.reason_to_skip("e2e kubernetes::node::registry::a", true);
         assert_eq!(reason.as_deref(), Some("skopeo is not installed"));
-        assert_eq!(missing.reason_to_skip("e2e kubernetes::network::a"), None);
+        assert_eq!(
+            missing.reason_to_skip("e2e kubernetes::network::a", true),
+            None
+        );
+    }
+
+    #[test]
+    fn overlayfs_skips_only_the_tests_that_may_run_pods() {
+        let missing = Missing {
+            packages: Vec::new(),
+            bans_user_namespaces: false,
+            obstacle_to_pods: Some("overlayfs".to_owned()),
+        };
+
+        let reason = missing.reason_to_skip("node-agent/pods a", true);
+        assert_eq!(reason.as_deref(), Some("overlayfs"));
+        assert_eq!(missing.reason_to_skip("e2e store::quota::a", false), None);
     }
 }
