@@ -45,7 +45,7 @@ def grow(site):
     containers = inventory.containers(site)
     with load.steady(site):
         for count, machine in [(2, site.second), (3, site.third)]:
-            machine.start("kontiki", f"exec {join_command(site, 'server')}")
+            machine.start("kontiki", f"exec {join_command(site, 'server')} --tls-san {site.client.address}")
             kubeadm.await_api(site, machine, "kontiki")
             wait_for(f"{count} servers", lambda count=count: status(site)["votersUp"] == count)
         site.first.eventually("kontiki status")
@@ -56,7 +56,7 @@ def grow(site):
                 for check in shop.CHECKS:
                     check(site.client)
         finally:
-            use_server(site.client, site.first)
+            use_server(site.client, site.client)
 
     inventory.assert_same("containers", containers, inventory.containers(site))
 
@@ -89,7 +89,7 @@ def become_agent(site):
 
 
 def agent_flags(site):
-    # The other node has a kubelet, so the network stays that of the CNI plugins.
+    # The other nodes have kubelets, so the network stays that of the CNI plugins.
     flags = ["--network cni --cni-bin-dir /usr/lib/cni"]
 
     flags += [f"--cgroup-parent {site.worker.cgroup} --eviction-hard 'memory.available<1Mi'"]

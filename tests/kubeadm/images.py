@@ -10,26 +10,34 @@ import sys
 import sysconfig
 from pathlib import Path
 
-from machines import find
+from machines import PREVIOUS, find
 
 KUBERNETES = "v1.34.3"
+PREVIOUS_KUBERNETES = "v1.33.4"
 ETCD = "3.5.16-0"
 COREDNS = "v1.8.4"
 REPOSITORY = "images.example"
 PAUSE = f"{REPOSITORY}/pause:3.10.1"
 
-CONTROL_PLANE = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "etcd"]
-EVERY_NODE = ["pause", "kube-proxy", "coredns", "busybox", "webhook"]
+CONTROL_PLANE = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"]
+EVERY_NODE = ["pause", "coredns", "busybox", "webhook"]
+
+
+def of_release(is_server):
+    """Returns the names of the images that a node needs again for each release of Kubernetes."""
+    return ["kube-proxy", *CONTROL_PLANE] if is_server else ["kube-proxy"]
 
 
 def build(directory):
-    """Writes NAME.tar for each image."""
-    for name in ["kube-apiserver", "kube-controller-manager", "kube-scheduler"]:
-        Image(directory, name, KUBERNETES).add_program(name).pack()
+    """Writes NAME.tar for each image, and previous/NAME.tar for those of the previous Kubernetes."""
+    for folder, tag, programs in [(directory, KUBERNETES, ""), (directory / "previous", PREVIOUS_KUBERNETES, PREVIOUS)]:
+        for name in CONTROL_PLANE:
+            Image(folder, name, tag).add_program(name, os.path.join(programs, name)).pack()
+        proxy = os.path.join(programs, "kube-proxy")
+        Image(folder, "kube-proxy", tag).add_program("kube-proxy", proxy).add_iptables().pack()
+
     Image(directory, "etcd", ETCD).add_program("etcd", "etcd.3.5").pack()
     Image(directory, "coredns", COREDNS).add_program("coredns").pack("coredns")
-    Image(directory, "kube-proxy", KUBERNETES).add_program("kube-proxy").add_iptables().pack()
-
     Image(directory, "pause", "3.10.1").add_busybox().pack("sleep", "2147483647")
     Image(directory, "busybox", "1").add_busybox().pack()
 

@@ -4,7 +4,7 @@ import json
 
 # These expire, or are computed for each request.
 PASSING = ["events", "events.events.k8s.io", "componentstatuses", "certificatesigningrequests.certificates.k8s.io"]
-# Outside the shop's namespace.
+# Outside the users' namespaces.
 USERS_KINDS = ["PersistentVolume", "CustomResourceDefinition", "ValidatingWebhookConfiguration", "DaemonSet"]
 # Kontiki serves a later release of Kubernetes, and an upgrade to that would add them too.
 NEWER_DEFAULTS = [(".spec.updateStrategy.rollingUpdate.maxUnavailable", 1)]
@@ -46,7 +46,7 @@ def assert_kept(before, after):
 
 
 def is_a_users(item):
-    return item["metadata"].get("namespace") == "shop" or item["kind"] in USERS_KINDS
+    return item["metadata"].get("namespace") in ["shop", "past"] or item["kind"] in USERS_KINDS
 
 
 def content(item):

@@ -1,4 +1,4 @@
-"""The cluster to move from: `kubeadm init` on one machine, `kubeadm join` on another, and stopping its control plane.
+"""The cluster to move from: `kubeadm init`, `kubeadm join` on three machines, and stopping its control plane.
 
 It keeps kubeadm's defaults, except for what a simulated, busy machine without a registry needs.
 """
@@ -6,13 +6,15 @@ It keeps kubeadm's defaults, except for what a simulated, busy machine without a
 import base64
 import json
 import os
+import sys
 
 import images
+import past
 from harness import wait_for
+from machines import ENDPOINT
 
 POD_NETWORK = "172.20.0.0/16"
 ENCRYPTION = "/etc/kubernetes/encryption/config.yaml"
-CONTROL_PLANE = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"]
 ETCDCTL = """etcdctl --cacert /etc/kubernetes/pki/etcd/ca.crt \
     --cert /etc/kubernetes/pki/etcd/healthcheck-client.crt --key /etc/kubernetes/pki/etcd/healthcheck-client.key"""
 
@@ -25,7 +27,8 @@ timeouts: {{controlPlaneComponentHealthCheck: 10m, kubernetesAPICall: 5m}}
 ---
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
-kubernetesVersion: {images.KUBERNETES}
+kubernetesVersion: {images.PREVIOUS_KUBERNETES}
+controlPlaneEndpoint: {endpoint}
 imageRepository: {images.REPOSITORY}
 etcd: {{local: {{imageTag: {images.ETCD}}}}}
 dns: {{imageTag: {images.COREDNS}}}
@@ -83,42 +86,80 @@ kubectl -n kube-system scale deployment coredns --replicas=1
 
 
 def create(site):
-    """`kubeadm init` and `kubeadm join` make a cluster of two nodes."""
+    """kubeadm 1.33 makes a cluster of three control-plane machines and a worker, on a store that 1.21 has written."""
+    client, first = site.client, site.first
     images.build(site.scratch / "images")
-    prepare_node(site.first, images.CONTROL_PLANE + images.EVERY_NODE)
-    prepare_node(site.worker, images.EVERY_NODE)
+    addresses = " ".join(server.address for server in site.servers)
+    client.start("balancer", f"exec '{sys.executable}' '{past.HERE}/balancer.py' {addresses}")
 
-    first = site.first
-    first.write(ENCRYPTION, encryption_config())
-    config = CONFIG.format(address=first.address, images=images, pod_network=POD_NETWORK, encryption=ENCRYPTION)
-    first.write("kubeadm.yaml", config)
-    first.run("kubeadm init --config kubeadm.yaml --ignore-preflight-errors=all >kubeadm.log")
+    encryption = encryption_config()
+    for server in site.servers:
+        server.write(ENCRYPTION, encryption)
+    for node in site.nodes:
+        prepare_node(node, node in site.servers)
+
+    settings = {"endpoint": ENDPOINT, "pod_network": POD_NETWORK, "encryption": ENCRYPTION}
+    first.write("kubeadm.yaml", CONFIG.format(address=first.address, images=images, **settings))
+    for phase in ["certs all", "kubeconfig super-admin"]:
+        first.run(f"kubeadm init phase {phase} --config kubeadm.yaml >>kubeadm.log")
+    past.write(first)
+    first.run("kubeadm init --config kubeadm.yaml --ignore-preflight-errors=all >>kubeadm.log")
 
     # Every kubectl of the suite uses this copy, before and after the move.
-    site.client.write(".kube/config", first.run("cat /etc/kubernetes/admin.conf"))
-    site.client.run(ADAPT_COREDNS)
+    client.write(".kube/config", first.run("cat /etc/kubernetes/admin.conf"))
+    client.run(ADAPT_COREDNS)
     connect_pods(site, first)
-    site.client.eventually("kubectl -n kube-system rollout status deployment coredns --timeout=10s")
+    client.eventually("kubectl -n kube-system rollout status deployment coredns --timeout=10s")
 
+    join_others(site)
+    client.eventually("kubectl wait --for=condition=Ready nodes --all --timeout=10s")
+    past.await_pods(client)
+
+
+def join_others(site):
+    first, *others = site.nodes
     join = first.run("kubeadm token create --print-join-command").strip()
-    site.worker.run(f"{join} --ignore-preflight-errors=all >kubeadm.log")
-    connect_pods(site, site.worker)
-    site.client.eventually("kubectl wait --for=condition=Ready node/first node/worker --timeout=10s")
+    key = first.run("kubeadm init phase upload-certs --upload-certs --config kubeadm.yaml").split()[-1]
+
+    for node in others:
+        role = f"--control-plane --certificate-key {key}" if node in site.servers else ""
+        node.run(f"{join} {role} --ignore-preflight-errors=all >>kubeadm.log")
+        connect_pods(site, node)
+        if role:
+            site.client.run(f"kubectl taint node {node.name} node-role.kubernetes.io/control-plane-")
 
 
-def prepare_node(machine, image_names):
+def prepare_node(machine, is_server):
     machine.run(f"cgroup={machine.cgroup}; {CREATE_CGROUP}")
     machine.run("echo 1 >/proc/sys/net/ipv4/ip_forward")
 
     machine.write("/etc/containerd/config.toml", CONTAINERD_CONFIG)
     machine.start("containerd", "exec containerd")
-    for name in image_names:
-        machine.eventually(f"ctr --namespace k8s.io images import ../images/{name}.tar")
+    import_images(machine, images.EVERY_NODE + (["etcd"] if is_server else []))
+    import_images(machine, [f"previous/{name}" for name in images.of_release(is_server)])
     start_kubelet(machine)
+
+
+def import_images(machine, names):
+    for name in names:
+        machine.eventually(f"ctr --namespace k8s.io images import ../images/{name}.tar")
 
 
 def start_kubelet(machine):
     machine.start("kubelet", KUBELET.format(cgroup=machine.cgroup))
+
+
+def restart_kubelet(site, node):
+    """Returns once the new process has renewed the node's Lease, and all is ready."""
+    node.stop("kubelet")
+    renewal = f"kubectl -n kube-node-lease get lease {node.name} -o 'jsonpath={{..renewTime}}'"
+    before = site.client.run(renewal)
+    start_kubelet(node)
+
+    wait_for(f"the kubelet of {node.name}", lambda: site.client.attempt(renewal).stdout not in [before, ""])
+    running = f"--all-namespaces --field-selector spec.nodeName={node.name},status.phase=Running"
+    site.client.eventually(f"kubectl wait --for=condition=Ready pods {running} --timeout=10s")
+    site.client.eventually(f"kubectl wait --for=condition=Ready node/{node.name} --timeout=10s")
 
 
 def encryption_config():
@@ -130,7 +171,7 @@ def encryption_config():
 
 
 def connect_pods(site, node):
-    """Does the work of a network add-on: a bridge on the node, and a route to it on the other one."""
+    """Does the work of a network add-on: a bridge on the node, and a route to it on the others."""
     get_range = f"kubectl get node {node.name} -o 'jsonpath={{.spec.podCIDR}}' | grep /"
     site.client.eventually(get_range)
     pods = site.client.run(get_range).strip()
@@ -147,14 +188,16 @@ def save_snapshot(machine, file):
     machine.run(f"{ETCDCTL} snapshot save {file}")
 
 
-def stop_static_pods(machine, names):
-    machine.run("mkdir -p /etc/kubernetes/stopped")
-    for name in names:
-        machine.run(f"mv /etc/kubernetes/manifests/{name}.yaml /etc/kubernetes/stopped")
+def stop_static_pods(machines, names):
+    for machine in machines:
+        machine.run("mkdir -p /etc/kubernetes/stopped")
+        for name in names:
+            machine.run(f"mv /etc/kubernetes/manifests/{name}.yaml /etc/kubernetes/stopped")
 
     # The kernel keeps 15 characters of a name.
     patterns = " ".join(f"-e {name[:15]}" for name in names)
-    wait_for(f"the end of {names}", lambda: not machine.succeeds(f"grep -qsx {patterns} /proc/[0-9]*/comm"))
+    is_running = f"grep -qsx {patterns} /proc/[0-9]*/comm"
+    wait_for(f"the end of {names}", lambda: not any(machine.succeeds(is_running) for machine in machines))
 
 
 def start_static_pods(machine, names):

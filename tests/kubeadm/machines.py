@@ -1,5 +1,6 @@
 """The machines of the suite, on one link. Each has its own /etc, /usr, /var/lib and /run, and Kubernetes' programs."""
 
+import os
 import shutil
 from pathlib import Path
 
@@ -15,10 +16,16 @@ ADDRESSES = {
     "third": "192.0.2.13",
     "worker": "192.0.2.21",
 }
+# The balancer in front of the control plane.
+ENDPOINT = f"{ADDRESSES['client']}:6443"
+# The directories with the programs of Kubernetes 1.21 and 1.33. Those of 1.34 are on the script's PATH.
+OLDEST = Path(os.environ["KUBERNETES_OLDEST"])
+PREVIOUS = Path(os.environ["KUBERNETES_PREVIOUS"])
 PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # The names on a machine, and those on the script's PATH.
 PROGRAMS = {
-    **{name: name for name in ["kubeadm", "kubelet", "kube-apiserver", "kubectl", "helm"]},
+    **{name: PREVIOUS / name for name in ["kubeadm", "kubelet"]},
+    **{name: name for name in ["kube-apiserver", "kubectl", "helm"]},
     **{name: name for name in ["containerd", "containerd-shim-runc-v2", "ctr"]},
     **{name: f"{name}.3.5" for name in ["etcd", "etcdctl", "etcdutl"]},
 }
@@ -50,7 +57,8 @@ class Site:
         self.scratch = scratch
         self.machines = [Machine(scratch, name) for name in ADDRESSES]
         self.client, self.first, self.second, self.third, self.worker = self.machines
-        self.nodes = [self.first, self.worker]
+        self.servers = [self.first, self.second, self.third]
+        self.nodes = [*self.servers, self.worker]
 
     def is_booted(self):
         return (self.client.home / "cord").exists()

@@ -2,11 +2,15 @@
 
 import time
 
+import images
 import inventory
 import kubeadm
 import load
+import past
 import shop
+import writes
 from harness import wait_for
+from machines import ENDPOINT
 
 # Longer than a node's Lease, as for an operator who reads the report.
 OUTAGE_MIN_S = 60
@@ -15,9 +19,18 @@ REVISION = "kubectl get --raw /api/v1/namespaces?limit=1 | grep -o 'resourceVers
 # Clients have seen Kontiki's revisions, which come from the clock. On etcd's old data, their watches would hang.
 RESTORE_ETCD = """
 mv /var/lib/etcd /var/lib/etcd.old
-etcdutl snapshot restore snapshot.db --data-dir /var/lib/etcd --bump-revision $(date +%s)00000 --mark-compacted \
-    --name {name} --initial-cluster {name}=https://{address}:2380 --initial-advertise-peer-urls https://{address}:2380
+etcdutl snapshot restore ../first/snapshot.db --data-dir /var/lib/etcd --bump-revision {bump} --mark-compacted \
+    --name {name} --initial-cluster {members} --initial-advertise-peer-urls https://{address}:2380
 """
+USE_ENDPOINT = f"sed -i 's|server: .*|server: https://{ENDPOINT}|' /etc/kubernetes/kubelet.conf"
+KONTIKIS_STORE = ". /var/lib/kontiki/server/etcdctl.env"
+
+
+def point_kubelets_at_endpoint(site):
+    """The kubelets of the other control-plane machines no longer depend on their own machine's API."""
+    for server in site.servers[1:]:
+        server.run(USE_ENDPOINT)
+        kubeadm.restart_kubelet(site, server)
 
 
 def replace_control_plane(site):
@@ -29,10 +42,10 @@ def replace_control_plane(site):
     revision = int(client.run(REVISION))
 
     with load.steady(site):
-        kubeadm.stop_static_pods(first, kubeadm.CONTROL_PLANE)
+        kubeadm.stop_static_pods(site.servers, images.CONTROL_PLANE)
         earliest_start = time.monotonic() + OUTAGE_MIN_S
         kubeadm.save_snapshot(first, "snapshot.db")
-        kubeadm.stop_static_pods(first, ["etcd"])
+        kubeadm.stop_static_pods(site.servers, ["etcd"])
 
         source = first.run(CHECKSUMS)
         first.run("kontiki import snapshot.db --manifests /etc/kubernetes/stopped --yes >import.log 2>&1")
@@ -41,9 +54,11 @@ def replace_control_plane(site):
         first.start("kontiki", "exec kontiki server")
         kubeadm.await_api(site, first, "kontiki")
         assert int(client.run(REVISION)) >= revision, "the revision went back"
+        writes.check_first_minute(first, writes.INTO_KONTIKI, KONTIKIS_STORE)
 
         await_kubelets(client)
         shop.pods_start(site)
+        past.objects_stay_usable(client)
         for check in shop.CHECKS:
             check(client)
 
@@ -62,8 +77,13 @@ def go_back(site):
 
     with load.steady(site):
         first.stop("kontiki")
-        first.run(RESTORE_ETCD.format(name=first.name, address=first.address))
-        kubeadm.start_static_pods(first, ["etcd", *kubeadm.CONTROL_PLANE])
+        cluster = {
+            "bump": f"{time.time():.0f}00000",
+            "members": ",".join(f"{server.name}=https://{server.address}:2380" for server in site.servers),
+        }
+        for server in site.servers:
+            server.run(RESTORE_ETCD.format(name=server.name, address=server.address, **cluster))
+            kubeadm.start_static_pods(server, ["etcd", *images.CONTROL_PLANE])
         client.eventually("kubectl get --raw /readyz")
         await_kubelets(client)
         shop.pods_start(site)

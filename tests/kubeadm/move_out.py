@@ -3,11 +3,18 @@
 import inventory
 import kubeadm
 import load
+import past
 import shop
+import writes
+from harness import wait_for
+from machines import ENDPOINT
 
-SERVING_CERTIFICATE = """
-kubeadm init phase certs apiserver --cert-dir $PWD/export/pki --kubernetes-version $(kubeadm version -o short)
+SERVING_CERTIFICATE = f"""
+kubeadm init phase certs apiserver --cert-dir $PWD/export/pki --kubernetes-version $(kubeadm version -o short) \
+    --control-plane-endpoint {ENDPOINT}
+kubeadm init phase certs front-proxy-client --cert-dir $PWD/export/pki --kubernetes-version $(kubeadm version -o short)
 """
+LEADER = "kubectl -n kube-system get lease kube-controller-manager -o 'jsonpath={.spec.holderIdentity}'"
 OWN_FLAGS = [
     "--etcd-servers=http://127.0.0.1:2379",
     "--tls-cert-file=export/pki/apiserver.crt",
@@ -21,6 +28,7 @@ def serve_export(site):
     client.run("kubectl create secret generic newer --from-literal 'origin=written by Kontiki'")
     client.run("kubectl create token clerk --duration 1h >newer.token")
     objects = {name: item for name, item in inventory.objects(client).items() if not is_built_in(item)}
+    readiness = inventory.readiness(client)
 
     with load.steady(site):
         # The server that stops last has every write.
@@ -33,6 +41,8 @@ def serve_export(site):
         shop.pods_start(site)
 
     inventory.assert_kept(objects, inventory.objects(client))
+    inventory.assert_same("readiness", readiness, inventory.readiness(client))
+    past.objects_stay_usable(client)
     shop.old_tokens_work(client)
     shop.token_works(client, "newer.token")
     shop.secrets_are_readable(client)
@@ -50,7 +60,12 @@ def start_kubernetes(site, restore, flags):
     first.run(SERVING_CERTIFICATE)
     first.start("kube-apiserver", f"exec kube-apiserver {' '.join(flags + OWN_FLAGS)}")
     kubeadm.await_api(site, first, "kube-apiserver")
+    leader = site.client.run(LEADER)
     kubeadm.start_static_pods(first, ["kube-controller-manager", "kube-scheduler"])
+
+    # The minute starts when the controllers do, which first wait for the election.
+    wait_for("kube-controller-manager to lead", lambda: site.client.run(LEADER) not in [leader, ""])
+    writes.check_first_minute(first, writes.OUT_OF_KONTIKI)
 
 
 def is_built_in(item):

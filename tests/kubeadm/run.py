@@ -1,4 +1,4 @@
-"""Moves a real kubeadm cluster to Kontiki under load, grows it, and moves out again.
+"""Moves a real, upgraded kubeadm cluster to Kontiki under load, grows it, and moves out again.
 
 `cargo xtask kubeadm-test` starts it. The stages build on each other, so the first failure ends the run.
 """
@@ -17,6 +17,7 @@ import kubeadm
 import large
 import move_in
 import move_out
+import next_release
 import refusals
 import shop
 from harness import print_logs
@@ -25,8 +26,10 @@ from machines import Site
 STAGES = {
     "kubeadm": kubeadm.create,
     "shop": shop.install,
+    "upgrade": next_release.upgrade,
     "refusals": refusals.check,
     "large": large.check,
+    "kubelets": move_in.point_kubelets_at_endpoint,
     "move-in": move_in.replace_control_plane,
     "go-back": move_in.go_back,
     "move-in-again": move_in.replace_control_plane,

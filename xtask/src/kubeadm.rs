@@ -26,6 +26,15 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
 
     let mut command = Command::new("python3");
     command.env("PATH", path).arg("-B");
+    for (variable, release) in [
+        ("KUBERNETES_OLDEST", pinned::KUBERNETES_OLDEST),
+        ("KUBERNETES_PREVIOUS", pinned::KUBERNETES_PREVIOUS),
+    ] {
+        command.env(
+            variable,
+            pinned::from_conda_forge(release, "kube-apiserver")?,
+        );
+    }
     command.arg(workspace().join("tests/kubeadm/run.py"));
 
     let names_a_program = rest.first().is_some_and(|word| !word.starts_with('-'));

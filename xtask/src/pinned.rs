@@ -124,6 +124,9 @@ pub const KUBELET: &str = "kubernetes-node=1.34.3";
 pub const RESTIC: &str = "restic=0.18.1";
 /// The control plane of the same release.
 pub const KUBERNETES_SERVER: &str = "kubernetes-server=1.34.3";
+/// The releases that the cluster of `kubeadm-test` has run before.
+pub(crate) const KUBERNETES_OLDEST: &str = "kubernetes-server=1.21.2";
+pub(crate) const KUBERNETES_PREVIOUS: &str = "kubernetes-server=1.33.4";
 
 /// Installs a package unless its `program` exists in the cache. Returns the directory of its
 /// programs.
