@@ -21,6 +21,8 @@ SET_UP_NETWORK = dead_end("192.0.2.10") + 'exec "$@"'
 class Verdict(Enum):
     PASSED = "passed"
     FAILED = "FAILED"
+    # No entry of the list expects this verdict, and the test is not repeated.
+    PANICKED = "PANICKED"
     # It passed, but a shim could not make one of its assertions.
     PARTIAL = "partial"
     NOT_RUN = "not-run"
@@ -77,7 +79,9 @@ def read(log: str, exit_code: int) -> Outcome:
     >>> read(started + "SHIM: unchecked: a counter\n--- PASS: TestA (1s)", 0).verdict.value
     'partial'
     >>> read(started + "thread 'main' panicked at a.rs\n--- PASS: TestA (1s)", 0).verdict.value
-    'FAILED'
+    'PANICKED'
+    >>> read(started + "thread 'main' panicked at a.rs\n--- FAIL: TestA (1s)", 1).verdict.value
+    'PANICKED'
     """
     ends = re.findall(r"^\s*--- (PASS|FAIL|SKIP): (\S+)", log, re.MULTILINE)
     parents = {name[: slash.start()] for _, name in ends for slash in re.finditer("/", name)}
@@ -85,7 +89,7 @@ def read(log: str, exit_code: int) -> Outcome:
     counts = f"{leaves['PASS']} passed, {leaves['FAIL']} failed, {leaves['SKIP']} skipped"
 
     if " panicked at " in log:
-        return Outcome(Verdict.FAILED, "Kontiki panicked")
+        return Outcome(Verdict.PANICKED, "Kontiki panicked")
     if "panic: DROPPED" in log:
         return Outcome(Verdict.NOT_RUN, "takes a branch that does not compile")
     if exit_code != 0:

@@ -112,7 +112,7 @@ def judge(tests: list[Test], is_whole: bool) -> bool:
 
     counts = Counter(test.result.verdict for test in tests)
     passed = counts[Verdict.PASSED]
-    ran = passed + counts[Verdict.FAILED]
+    ran = passed + counts[Verdict.FAILED] + counts[Verdict.PANICKED]
     print(f"{passed} of {ran} pass. Not counted: {counts[Verdict.PARTIAL]} partial, {counts[Verdict.NOT_RUN]} not run.")
 
     if is_whole and (ran < RUN_MIN or passed < PASSED_SHARE_MIN * ran):

@@ -213,3 +213,5 @@ def await_api(site, machine, service):
         return site.client.succeeds(f"kubectl --server https://{machine.address}:6443 get --raw /readyz")
 
     wait_for(f"the API of {machine.name}", is_ready)
+    # The balancer learns of it at its next probe.
+    site.client.eventually("kubectl get --raw /readyz")

@@ -16,6 +16,13 @@ pub struct Difference {
     ours: String,
 }
 
+impl Difference {
+    fn has_another_code(&self) -> bool {
+        // An answer begins with its code.
+        self.upstream.split_whitespace().next() != self.ours.split_whitespace().next()
+    }
+}
+
 pub fn between(transcript: &Transcript, answers: &[String]) -> Vec<Difference> {
     assert_eq!(
         answers.len(),
@@ -189,6 +196,13 @@ impl Known {
 
     /// `filter` is the part of file names that was asked for.
     pub fn check(&self, found: &[Difference], filter: Option<&str>) {
+        let other_codes = found.iter().filter(|it| it.has_another_code());
+        let shown: String = other_codes.map(ToString::to_string).collect();
+        assert!(
+            shown.is_empty(),
+            "no list excuses another status code:\n\n{shown}"
+        );
+
         let new: Vec<&Difference> = found
             .iter()
             .filter(|difference| !self.reasons.contains_key(&difference.case))
