@@ -46,7 +46,7 @@ pub enum Harm {
     Restarted,
     /// A volume would leave its node, or the node's list of volumes.
     Detached,
-    /// Every update would be refused.
+    /// Even a new label would be refused.
     Frozen,
     /// The API would serve it without some of its fields.
     Pruned,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_encodings::names;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{core_v1, metadata};
 use serde_json::{Value, json};
@@ -139,8 +140,14 @@ fn target_errors(binding: core_v1::Binding<'_>) -> Vec<FieldError> {
             &["Node", "<empty>"],
         ));
     }
-    if binding.target().name().is_empty() {
+
+    let name = binding.target().name();
+    if name.is_empty() {
         errors.push(FieldError::required("target.name", ""));
+    } else if errors.is_empty()
+        && let Some(why) = names::dns1123_subdomain(name)
+    {
+        errors.push(FieldError::invalid("target.name", &json!(name), &why));
     }
     errors
 }
@@ -232,6 +239,12 @@ mod tests {
         for binding in [confined.as_str(), BINDING] {
             assert!(bind(&object(&confined), &object(binding), &context()).is_ok());
         }
+    }
+
+    #[test]
+    fn the_target_has_the_name_of_a_node() {
+        let refusal = refusal("{metadata: {name: p}}", "{target: {name: Bad_Node}}");
+        assert!(refusal.contains("target.name: Invalid value"), "{refusal}");
     }
 
     #[test]
