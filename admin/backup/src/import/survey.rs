@@ -286,7 +286,10 @@ fn add_findings(findings: Findings, report: &mut Report) {
                 "detachments",
                 "the server would detach, or stop listing as attached,",
             ),
-            Harm::Frozen => ("frozen-objects", "the server would refuse every update of"),
+            Harm::Frozen => (
+                "frozen-objects",
+                "the server would refuse even a new label on",
+            ),
             Harm::Pruned => ("pruned-fields", "the server would leave out fields of"),
         };
         report.loses(

@@ -1,12 +1,13 @@
 //! Sends each new object to the target as a dry run, to learn which it would refuse.
 //!
-//! The target still lacks what the copy brings, such as accounts and definitions. So only an
-//! invalid object counts, and one of a new namespace is tried in the namespace `default`.
+//! The target still lacks what the copy brings, such as namespaces, accounts and definitions. A
+//! refusal counts only if none of those could lift it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 use kube::Client;
+use kube::core::Status;
 use serde_json::Value;
 
 use super::writing::{give_up_addresses, store_request};
@@ -14,29 +15,71 @@ use super::{concurrently, refusal, send};
 use crate::object::{Key, Kind, Object};
 use crate::plan::{Action, Step};
 
-const STAND_IN_NAMESPACE: &str = "default";
+/// The objects of a new namespace are tried here. Every cluster has it, without rules of its own.
+const STAND_IN_NAMESPACE: &str = "kube-node-lease";
+
+/// What the copy changes before it reaches an object.
+#[derive(Default)]
+struct Changes<'a> {
+    new_namespaces: BTreeSet<&'a str>,
+    /// The namespaces whose labels, limits or quotas are written.
+    unsettled_namespaces: BTreeSet<&'a str>,
+    definitions: BTreeSet<&'a str>,
+}
+
+impl<'a> Changes<'a> {
+    fn of(steps: &'a [Step]) -> Self {
+        let mut changes = Self::default();
+        for Step { copy, action, .. } in steps {
+            match copy.kind() {
+                Kind::Namespace => {
+                    changes.unsettled_namespaces.insert(copy.name());
+                    if *action == Action::Create {
+                        changes.new_namespaces.insert(copy.name());
+                    }
+                }
+                Kind::LimitRange | Kind::Quota => {
+                    changes.unsettled_namespaces.extend(copy.namespace());
+                }
+                Kind::Definition => drop(changes.definitions.insert(copy.name())),
+                _ => {}
+            }
+        }
+        changes
+    }
+
+    /// Returns the target's reason, if it will refuse the object in the real run too.
+    async fn try_creation(&self, client: &Client, copy: &Object) -> anyhow::Result<Option<String>> {
+        if self.definitions.contains(copy.resource.name().as_str()) {
+            return Ok(None);
+        }
+
+        let is_in = |names: &BTreeSet<&str>| copy.namespace().is_some_and(|it| names.contains(it));
+        let mut trial = copy.clone();
+        trial.metadata.owner_references = None;
+        if is_in(&self.new_namespaces) {
+            trial.metadata.namespace = Some(STAND_IN_NAMESPACE.to_owned());
+        }
+
+        let counts = if is_in(&self.unsettled_namespaces) {
+            is_invalid_anywhere
+        } else {
+            is_lasting
+        };
+        let refused = dry_run(client, trial).await?.filter(counts);
+        Ok(refused.map(|status| status.message.trim().to_owned()))
+    }
+}
 
 /// Returns the target's reason for each object that it refuses.
 pub(crate) async fn try_creations(
     client: &Client,
     steps: &[Step],
 ) -> anyhow::Result<BTreeMap<Key, String>> {
+    let changes = Changes::of(steps);
     let creations = steps.iter().filter(|step| step.action == Action::Create);
     let copies: Vec<&Object> = creations.map(|step| &step.copy).collect();
-    let namespaces = copies.iter().filter(|copy| copy.kind() == Kind::Namespace);
-    let new_namespaces: BTreeSet<&str> = namespaces.map(|copy| copy.name()).collect();
-
-    let trials = copies.iter().map(|&copy| async {
-        let mut trial = copy.clone();
-        trial.metadata.owner_references = None;
-        if copy
-            .namespace()
-            .is_some_and(|name| new_namespaces.contains(name))
-        {
-            trial.metadata.namespace = Some(STAND_IN_NAMESPACE.to_owned());
-        }
-        invalidity(client, trial).await
-    });
+    let trials = copies.iter().map(|copy| changes.try_creation(client, copy));
 
     let mut refused = BTreeMap::new();
     for (copy, answer) in copies.iter().zip(concurrently(trials).await) {
@@ -48,7 +91,8 @@ pub(crate) async fn try_creations(
     Ok(refused)
 }
 
-async fn invalidity(client: &Client, mut object: Object) -> anyhow::Result<Option<String>> {
+/// Like the real run, this gives up the addresses that the target refuses.
+async fn dry_run(client: &Client, mut object: Object) -> anyhow::Result<Option<Status>> {
     loop {
         let request = store_request(&object, None, "&dryRun=All")?;
         let Err(error) = send::<Value>(client, request).await else {
@@ -59,7 +103,61 @@ async fn invalidity(client: &Client, mut object: Object) -> anyhow::Result<Optio
         };
 
         if give_up_addresses(&mut object, &error).is_empty() {
-            return Ok(matches!(status.code, 400 | 413 | 422).then(|| error.to_string()));
+            return Ok(Some(status.clone()));
+        }
+    }
+}
+
+/// Whether a refusal is neither a passing one, nor about a missing account or class.
+fn is_lasting(status: &Status) -> bool {
+    // Admission tells these apart only by its words: "not found", and "no … was found".
+    let lacks_another_object = status.message.ends_with(" found");
+    matches!(status.code, 400 | 413 | 422) || (status.code == 403 && !lacks_another_object)
+}
+
+/// Whether a refusal comes from validation, and not from a webhook, a policy or a namespace's label.
+fn is_invalid_anywhere(status: &Status) -> bool {
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    match status.code {
+        400 => !status.message.starts_with("admission webhook"),
+        413 => true,
+        422 => causes.any(|it| !it.field.is_empty() && !it.field.ends_with(".adminAccess")),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_refusal_counts_unless_the_copy_could_lift_it() {
+        for (code, message, field, lasting, anywhere) in [
+            (422, "is invalid", "spec.ipFamilyPolicy", true, true),
+            (400, "strict decoding error", "", true, true),
+            (422, "ValidatingAdmissionPolicy denied", "", true, false),
+            (400, "admission webhook denied", "", true, false),
+            (422, "is invalid", "exactly.adminAccess", true, false),
+            (403, "violates PodSecurity", "", true, false),
+            (403, "serviceaccount \"a\" not found", "", false, false),
+            (
+                403,
+                "no PriorityClass with name a was found",
+                "",
+                false,
+                false,
+            ),
+            (409, "already exists", "", false, false),
+            (429, "too many requests", "", false, false),
+        ] {
+            let details = json!({"causes": [{"field": field}]});
+            let status = json!({"code": code, "message": message, "details": details});
+            let status = serde_json::from_value(status).unwrap();
+
+            assert_eq!(is_lasting(&status), lasting, "{message}");
+            assert_eq!(is_invalid_anywhere(&status), anywhere, "{message}");
         }
     }
 }
