@@ -150,16 +150,13 @@ def start_kubelet(machine):
 
 
 def restart_kubelet(site, node):
-    """Returns once the new process has renewed the node's Lease, and all is ready."""
+    """Returns once the new process has renewed the node's Lease."""
     node.stop("kubelet")
     renewal = f"kubectl -n kube-node-lease get lease {node.name} -o 'jsonpath={{..renewTime}}'"
     before = site.client.run(renewal)
     start_kubelet(node)
 
     wait_for(f"the kubelet of {node.name}", lambda: site.client.attempt(renewal).stdout not in [before, ""])
-    running = f"--all-namespaces --field-selector spec.nodeName={node.name},status.phase=Running"
-    site.client.eventually(f"kubectl wait --for=condition=Ready pods {running} --timeout=10s")
-    site.client.eventually(f"kubectl wait --for=condition=Ready node/{node.name} --timeout=10s")
 
 
 def encryption_config():

@@ -31,6 +31,7 @@ def point_kubelets_at_endpoint(site):
     for server in site.servers[1:]:
         server.run(USE_ENDPOINT)
         kubeadm.restart_kubelet(site, server)
+    shop.settle(site)
 
 
 def replace_control_plane(site):

@@ -32,5 +32,5 @@ def upgrade(site):
     client.eventually("kubectl -n kube-system rollout status daemonset kube-proxy --timeout=10s")
 
     past.await_pods(client)
-    shop.pods_start(site)
+    shop.settle(site)
     shop.await_pages(site)

@@ -81,6 +81,13 @@ def pods_start(site):
     site.client.run("kubectl delete jobs -l probe --cascade=foreground --timeout=5m")
 
 
+def settle(site):
+    """Waits until restarted kubelets have reported their pods, and until those with a probe are ready again."""
+    pods_start(site)
+    running = "pods --all-namespaces --field-selector status.phase=Running"
+    site.client.eventually(f"kubectl wait --for=condition=Ready {running} --timeout=10s")
+
+
 def widget(name, size):
     fields = {"metadata": {"name": name}, "spec": {"size": size}}
     return json.dumps({"apiVersion": "example.com/v1", "kind": "Widget", **fields})

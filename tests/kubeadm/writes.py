@@ -13,7 +13,7 @@ WATCH = "etcdctl watch --prefix /registry/ -w json"
 
 # A pattern matches the whole of `VERB KEY`. Each has to be used, so that the lists stay true.
 EITHER_WAY = {
-    "heartbeats, elections and Events": r"\w+ (leases|masterleases|events)/.*",
+    "heartbeats, elections and Events": r"\w+ (leases|masterleases|events)/.*|update minions/.*",
     "the release's flow control": r"\w+ (flowschemas|prioritylevelconfigurations)/.*",
     "the release's APIs": r"\w+ apiregistration.k8s.io/apiservices/v\w+(\.\w+\.k8s\.io)?",
     "the order of ports": r"update (services/endpoints|endpointslices)/kube-system/kube-dns(-\w+)?",
@@ -27,7 +27,7 @@ INTO_KONTIKI = EITHER_WAY | {
 }
 OUT_OF_KONTIKI = EITHER_WAY | {
     # The release has other fields. The stage compares the rest of these objects, and their readiness.
-    "status": r"update (minions|pods|replicasets|deployments)/.*",
+    "status": r"update (pods|replicasets|deployments)/.*",
     "built-in objects": r"update servicecidrs/kubernetes|create ranges/servicenodeports",
     "the control plane's mirror pods": r"create pods/kube-system/kube-[a-z-]+-first",
 }
