@@ -1,9 +1,13 @@
-"""Builds Kubernetes' e2e suite, and the programs of its images, from upstream's Go module."""
+"""Builds Kubernetes' e2e suite, the programs of its images, and its control plane from upstream's Go module.
+
+As a script, it builds the control plane in the cache that its argument names, and prints the programs' directory.
+"""
 
 import json
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 VERSION = "1.37.2"
@@ -15,14 +19,11 @@ PROGRAMS = [
     f"{MODULE}/test/images/agnhost",
     f"{MODULE}/test/images/nonewprivs",
 ]
+CONTROL_PLANE = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"]
 PROXY = Path(__file__).resolve().with_name("hostpathplugin.go")
+OPTIMISED_FLAGS = ["-mod=mod", "-buildvcs=false", "-gcflags=all=-l -dwarf=false"]
 # Skipping optimisation halves the build. The programs run in images without a C library of their own.
-COMPILER_FLAGS = [
-    "-mod=mod",
-    "-buildvcs=false",
-    "-gcflags=all=-l -dwarf=false",
-    "-gcflags=k8s.io/...=-N -l -dwarf=false",
-]
+COMPILER_FLAGS = [*OPTIMISED_FLAGS, "-gcflags=k8s.io/...=-N -l -dwarf=false"]
 ENVIRONMENT = {"CGO_ENABLED": "0", "GOGC": "400"}
 
 
@@ -52,6 +53,21 @@ def build_plugins(home: Path) -> None:
     images = f"{MODULE}/test/images"
     for source in [f"{images}/apparmor-loader", f"{images}/sample-device-plugin", str(PROXY)]:
         go(home / "module", "build", *COMPILER_FLAGS, linker_flags(), "-o", home / "bin", source)
+
+
+def build_control_plane(home: Path) -> Path:
+    """Returns the directory of the programs. They are optimised, since a comparison keeps them busy for minutes."""
+    done, programs, module = home / "bin/done", home / "bin", home / "module"
+    if done.exists():
+        return programs
+    print("==> building upstream's control plane (about 10 minutes of CPU the first time)", file=sys.stderr)
+
+    programs.mkdir(parents=True, exist_ok=True)
+    create_module(module, "control-plane")
+    commands = [f"{MODULE}/cmd/{name}" for name in CONTROL_PLANE]
+    go(module, "build", *OPTIMISED_FLAGS, linker_flags(), "-o", programs, *commands)
+    done.touch()
+    return programs
 
 
 def create_module(directory: Path, name: str) -> None:
@@ -84,3 +100,7 @@ def linker_flags() -> str:
 
 def go(directory: Path, *arguments) -> str:
     return subprocess.check_output(["go", *arguments], cwd=directory, env=os.environ | ENVIRONMENT, text=True)
+
+
+if __name__ == "__main__":
+    print(build_control_plane(Path(sys.argv[1]).resolve() / VERSION))

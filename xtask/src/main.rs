@@ -82,9 +82,9 @@ cargo xtask <command>
   plan-test [--count N] [--seed N]  compare `kontiki plan` with what kubectl and Helm then do, in 500 generated cases
                    (needs Go)
   controller-test [--count N] [--seed N]  compare the controllers and the scheduler with Kubernetes', in 500 generated
-                   stories (needs micromamba)
+                   stories (needs Go)
   admission-test [--part NAME]  compare what webhooks and policies see and do with Kubernetes, and run CEL's conformance
-                   tests on both (needs Go and micromamba)
+                   tests on both (needs Go)
   identity-test [--minutes M | --seed N]  compare generated certificates with Go, and generated signing requests with
                    Kubernetes, for an hour (needs Go and micromamba)
   program-test     run PostgreSQL, systemd, buildah, OpenVPN, strace, the node exporter and rsyslog in pods

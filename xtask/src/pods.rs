@@ -9,7 +9,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::process::{Failure, cache, path_with_tools, run, workspace};
+use crate::process::{Failure, cache, on_path, output, path_with_tools, run, workspace};
 use crate::{clients, pinned, programs, setup};
 
 pub fn test(rest: &[String]) -> Result<(), Failure> {
@@ -62,8 +62,23 @@ pub fn test_admission(rest: &[String]) -> Result<(), Failure> {
 fn compare_control_planes(name: &str, rest: &[String]) -> Result<(), Failure> {
     setup::ensure(setup::TESTS)?;
 
-    let upstream = pinned::from_conda_forge(pinned::KUBERNETES_SERVER, "kube-apiserver")?;
-    run(&mut script(name, &[upstream], rest)?)
+    run(&mut script(name, &[control_plane()?], rest)?)
+}
+
+/// Builds the Kubernetes that Kontiki follows, and returns the directory of its programs.
+fn control_plane() -> Result<PathBuf, Failure> {
+    if on_path("go").is_none() {
+        return Err(Failure::new(
+            "building Kubernetes' control plane needs Go 1.26",
+        ));
+    }
+
+    let mut build = Command::new("python3");
+    build
+        .arg("-B")
+        .arg(workspace().join("tests/conformance/upstream.py"))
+        .arg(cache().join("suites/control-plane"));
+    Ok(output(&mut build)?.trim().into())
 }
 
 fn prepare() -> Result<(), Failure> {
