@@ -4,12 +4,13 @@
 use std::process::Command;
 
 use crate::clients::examples;
+use crate::clients::packaged;
 use crate::process::{
     Failure, cache, cargo, entries, in_background, is_ci, on_path, output, run, step, timed,
     workspace,
 };
 use crate::test::Selection;
-use crate::{demo, layers, new_items, pinned, setup, suites, tiers, web_view};
+use crate::{demo, layers, new_items, pinned, setup, tiers, web_view};
 
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
@@ -159,7 +160,7 @@ fn lint_go() -> Result<(), Failure> {
 }
 
 fn lint_scripts() -> Result<(), Failure> {
-    let mut ruff = Command::new(suites::virtual_environment("ruff", &[RUFF])?);
+    let mut ruff = Command::new(packaged::virtual_environment("ruff", &[RUFF])?);
     timed(
         "Python lints",
         ruff.current_dir(workspace())
@@ -167,7 +168,7 @@ fn lint_scripts() -> Result<(), Failure> {
             .args(PYTHON_SCRIPTS),
     )?;
 
-    let mut mypy = Command::new(suites::virtual_environment("mypy", &[MYPY])?);
+    let mut mypy = Command::new(packaged::virtual_environment("mypy", &[MYPY])?);
     timed(
         "Python types",
         mypy.current_dir(workspace()).args([

@@ -4,6 +4,7 @@
 pub mod etcd_go;
 pub mod examples;
 pub mod java;
+pub mod packaged;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,54 +1,66 @@
-//! `cargo xtask drill` runs seeds of `tests/operations/drill.rs`, several at a time. With
-//! `--volumes`, it runs those of `tests/operations/volume_stories.rs`.
+//! The suites `drill` and `drill-targets` run seeds of `tests/operations/drill.rs`, several at a
+//! time. `drill-volumes` runs those of `tests/operations/volume_stories.rs`.
 
 use std::ops::Range;
 use std::path::PathBuf;
 
 use crate::process::Failure;
-use crate::release;
+use crate::suite::Options;
 use crate::test::Selection;
+use crate::{programs, release};
 
 const TEST: &str = "e2e operations::drill::";
 const VOLUMES_TEST: &str = "e2e operations::volume_stories::";
-const SEEDS: Range<u64> = 0..40;
-const USAGE: &str = "usage: cargo xtask drill [--volumes] [--seed NUMBER | --seeds FIRST..END] [--steps STEP[@MACHINE],…] [--program COMMIT | --program FILE | --targets FILE]";
+const SEED_COUNT: u64 = 40;
+const USAGE: &str = "a drill's own arguments are [--count N | --seeds FIRST..END] \
+                     [--steps STEP[@MACHINE],…] [--targets] [--upgrades]";
 
-struct Options<'a> {
+struct Drill<'a> {
     seeds: Range<u64>,
     /// Instead of those that a seed chooses. The test knows their names.
     steps: Option<&'a str>,
-    program: Option<&'a str>,
     /// Whether the program is optimised, and must keep the gaps that the product promises.
     has_targets: bool,
+    /// Whether some seeds upgrade from the latest release. A named program may be older than that,
+    /// so it gets them only on request.
+    has_upgrades: bool,
 }
 
-pub fn command(arguments: &[String]) -> Result<(), Failure> {
-    let (test, arguments) = match arguments {
-        [flag, rest @ ..] if flag == "--volumes" => (VOLUMES_TEST, rest),
-        _ => (TEST, arguments),
-    };
-    let options = parse(arguments).ok_or_else(|| Failure::new(USAGE))?;
-    // Some seeds upgrade from the latest release, which makes sense only for this tree's program.
-    let (variable, program) = match options.program {
-        Some(name) => ("KONTIKI_DRILL_PROGRAM", release::resolve(name)?),
-        None => (
-            "KONTIKI_PREVIOUS",
-            release::resolve(release::LATEST.commit)?,
-        ),
-    };
+/// `--program` may also name a release or a commit.
+pub fn run(options: &Options) -> Result<(), Failure> {
+    run_seeds(TEST, options)
+}
 
+pub fn run_volumes(options: &Options) -> Result<(), Failure> {
+    run_seeds(VOLUMES_TEST, options)
+}
+
+fn run_seeds(test: &str, options: &Options) -> Result<(), Failure> {
+    let drill = parse(options).ok_or_else(|| Failure::new(USAGE))?;
     let gaps = std::env::temp_dir().join(format!("xtask-drill-{}", std::process::id()));
-    let mut selection = Selection::matching(&[test])?
-        .with_variable(variable, program.path)
-        .with_variable("KONTIKI_DRILL_GAPS", gaps.clone());
-    if let Some(steps) = options.steps {
-        selection = selection.with_variable("KONTIKI_DRILL_STEPS", PathBuf::from(steps));
+
+    let mut variables = vec![("KONTIKI_DRILL_GAPS", gaps.clone())];
+    if let Some(name) = &options.program {
+        variables.push(("KONTIKI_DRILL_PROGRAM", release::resolve(name)?.path));
+    } else if drill.has_targets {
+        variables.push(("KONTIKI_DRILL_PROGRAM", programs::optimised()?));
     }
-    if options.has_targets {
-        selection = selection.with_variable("KONTIKI_DRILL_TARGETS", PathBuf::from("1"));
+    if drill.has_upgrades {
+        let previous = release::resolve(release::LATEST.commit)?;
+        variables.push(("KONTIKI_PREVIOUS", previous.path));
+    }
+    if let Some(steps) = drill.steps {
+        variables.push(("KONTIKI_DRILL_STEPS", PathBuf::from(steps)));
+    }
+    if drill.has_targets {
+        variables.push(("KONTIKI_DRILL_TARGETS", PathBuf::from("1")));
     }
 
-    let seeds = options.seeds.map(|seed| PathBuf::from(seed.to_string()));
+    let mut selection = Selection::matching(&[test])?;
+    for (name, value) in variables {
+        selection = selection.with_variable(name, value);
+    }
+    let seeds = drill.seeds.map(|seed| PathBuf::from(seed.to_string()));
     let report = selection.run_with_each("KONTIKI_DRILL_SEED", seeds.collect());
 
     // There is no file if no step has ended.
@@ -57,48 +69,46 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
     report.close()
 }
 
-fn parse(arguments: &[String]) -> Option<Options<'_>> {
+fn parse(options: &Options) -> Option<Drill<'_>> {
     let mut seeds = None;
+    let mut count = None;
     let mut steps = None;
-    let mut program = None;
     let mut has_targets = false;
-    for pair in arguments.chunks(2) {
-        let value = pair.get(1)?;
-        match pair[0].as_str() {
-            "--seed" => {
-                let seed: u64 = value.parse().ok()?;
-                seeds = Some(seed..seed.checked_add(1)?);
-            }
+    let mut has_upgrades = false;
+    let mut arguments = options.own.iter().map(String::as_str);
+    while let Some(flag) = arguments.next() {
+        match flag {
+            "--count" => count = Some(arguments.next()?.parse().ok()?),
             "--seeds" => {
-                let (first, end) = value.split_once("..")?;
+                let (first, end) = arguments.next()?.split_once("..")?;
                 seeds = Some(first.parse().ok()?..end.parse().ok()?);
             }
-            "--steps" => steps = Some(value.as_str()),
-            "--program" => program = Some(value.as_str()),
-            "--targets" => {
-                program = Some(value.as_str());
-                has_targets = true;
-            }
+            "--steps" => steps = Some(arguments.next()?),
+            "--targets" => has_targets = true,
+            "--upgrades" => has_upgrades = true,
             _ => return None,
         }
     }
 
-    let seeds = seeds.unwrap_or(if steps.is_some() { 0..1 } else { SEEDS });
-    (!seeds.is_empty()).then_some(Options {
+    let is_single = options.seed.is_some() || steps.is_some();
+    let count = count.unwrap_or(if is_single { 1 } else { SEED_COUNT });
+    let first = options.seed.unwrap_or(0);
+    let seeds = seeds.unwrap_or(first..first.checked_add(count)?);
+    (!seeds.is_empty()).then_some(Drill {
         seeds,
         steps,
-        program,
         has_targets,
+        has_upgrades: has_upgrades || (options.program.is_none() && !has_targets),
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::words;
 
     fn seeds(line: &str) -> Option<Range<u64>> {
-        let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        parse(&arguments).map(|options| options.seeds)
+        parse(&Options::parse(&words(line)).unwrap()).map(|drill| drill.seeds)
     }
 
     #[test]
@@ -108,14 +118,28 @@ mod tests {
     }
 
     #[test]
+    fn a_seed_runs_alone_unless_a_count_is_given() {
+        assert_eq!(seeds(""), Some(0..40));
+        assert_eq!(seeds("--seed 7"), Some(7..8));
+        assert_eq!(seeds("--seed 7 --count 20"), Some(7..27));
+    }
+
+    #[test]
     fn a_run_without_seeds_is_refused() {
-        assert_eq!(
-            ["", "--seed 7", "--program x --seeds 2..4"].map(seeds),
-            [Some(SEEDS), Some(7..8), Some(2..4)]
-        );
-        assert_eq!(
-            ["--seed", "--seed x", "--seeds 4..4", "7"].map(seeds),
-            [None, None, None, None]
-        );
+        for line in ["--seeds", "--count 0", "--seeds 4..4", "7"] {
+            assert_eq!(seeds(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_named_program_is_upgraded_to_only_on_request() {
+        let has_upgrades = |line| {
+            let options = Options::parse(&words(line)).unwrap();
+            parse(&options).unwrap().has_upgrades
+        };
+
+        assert!(has_upgrades(""));
+        assert!(!has_upgrades("--program 0.2.0"));
+        assert!(has_upgrades("--program kontiki --upgrades"));
     }
 }

@@ -1,49 +1,42 @@
-//! `cargo xtask identity-test`, `flood` and `simulate --api` run generators of the end-to-end tests
+//! The suites `identity-test`, `flood` and `simulate-api` run generators of the end-to-end tests
 //! for longer than CI does, and with other seeds.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use crate::process::{Failure, step};
+use crate::suite::{Options, fresh_seed};
 use crate::test::Selection;
-use crate::tiers;
 
+const IDENTITIES: &str = "e2e kubernetes::clients::go::identities::";
 const FLOODS: &str = "e2e program::hostile_clients::strangers::";
 const API_FAULTS: &str = "e2e kubernetes::api_faults::";
-const OPTIONS: &str = "the options are --minutes NUMBER, or --seed NUMBER";
-const MINUTES: u64 = 60;
 /// A test fails after ten minutes, so a longer run takes several.
 const TEST_MINUTES: u64 = 5;
+/// A test counts its rounds up from its seed, and gets through fewer than these.
+const SEEDS_PER_TEST: u64 = 1 << 24;
 
-pub fn identities(options: &[String]) -> Result<(), Failure> {
-    repeat(tiers::IDENTITIES, options)
+pub fn identities(options: &Options) -> Result<(), Failure> {
+    repeat(IDENTITIES, options)
 }
 
-pub fn floods(options: &[String]) -> Result<(), Failure> {
+pub fn floods(options: &Options) -> Result<(), Failure> {
     repeat(FLOODS, options)
 }
 
-pub fn api_faults(options: &[String]) -> Result<(), Failure> {
-    match options {
-        // Like the other simulations.
-        [] => repeat(API_FAULTS, &["--minutes".into(), "1".into()]),
-        _ => repeat(API_FAULTS, options),
-    }
+pub fn api_faults(options: &Options) -> Result<(), Failure> {
+    repeat(API_FAULTS, options)
 }
 
-fn repeat(tests: &str, options: &[String]) -> Result<(), Failure> {
-    let number = |text: &str| text.parse::<u64>().or(Err(Failure::new(OPTIONS)));
-    let mut minutes_left = match options {
-        [] => MINUTES,
-        [flag, minutes] if flag == "--minutes" => number(minutes)?.max(1),
-        [flag, seed] if flag == "--seed" => return run(tests, number(seed)?, 0),
-        _ => return Err(Failure::new(OPTIONS)),
+fn repeat(tests: &str, options: &Options) -> Result<(), Failure> {
+    options.refuse_own()?;
+    let mut seed = options.seed.unwrap_or_else(fresh_seed);
+    let Some(mut minutes_left) = options.minutes else {
+        return run(tests, seed, 0);
     };
 
     while minutes_left > 0 {
         let minutes = minutes_left.min(TEST_MINUTES);
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        run(tests, now.unwrap_or_default().as_millis() as u64, minutes)?;
+        run(tests, seed, minutes)?;
         minutes_left -= minutes;
+        seed = seed.wrapping_add(SEEDS_PER_TEST);
     }
     Ok(())
 }

@@ -3,7 +3,6 @@
 use std::process::Command;
 
 use crate::process::{Failure, create_dir, output, step, target_dir, workspace};
-use crate::setup;
 
 const MODEL: &str = "store/model/round_trip.pml";
 
@@ -158,12 +157,7 @@ const PLANTED: &[(&str, Bounds)] = &[
     ("BOUND_FROM_BEFORE_READ", commit_bounds(2, 2)),
 ];
 
-pub fn command(rest: &[String]) -> Result<(), Failure> {
-    if !rest.is_empty() {
-        return Err(Failure::new("usage: cargo xtask model-check"));
-    }
-    setup::ensure(setup::MODEL)?;
-
+pub fn check() -> Result<(), Failure> {
     for (bug, bounds) in PLANTED {
         let report = search(*bounds, bug)?;
         // spin reports an index out of bounds as an assertion too.

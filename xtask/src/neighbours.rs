@@ -2,17 +2,15 @@
 //! rules under nft 1.1, and the Ingress proxy against nginx.
 
 use crate::process::Failure;
+use crate::rootfs;
 use crate::test::Selection;
 use crate::vm::guest::write;
-use crate::{rootfs, setup, tiers};
 
+const NEIGHBOURS: &str = "e2e kubernetes::neighbours::";
 const GENERATED_RULES: &str = "node-agent/runtime nft::";
 
 pub(crate) fn test() -> Result<(), Failure> {
-    if !setup::is_root() {
-        return Err(Failure::new("neighbour-test needs root"));
-    }
-    let selection = Selection::matching(&[tiers::NEIGHBOURS, GENERATED_RULES])?;
+    let selection = Selection::matching(&[NEIGHBOURS, GENERATED_RULES])?;
 
     // In a chroot, nft would lack the `/dev/stdin` from which it reads.
     let root = rootfs::neighbours()?;

@@ -1,5 +1,5 @@
-//! Remembers with which inputs a long check has passed on this machine, so that `test --all` and
-//! `release-check` can leave it out.
+//! Remembers with which inputs a long check has passed on this machine, so that `test --all` can
+//! leave it out.
 //!
 //! The inputs are the contents of source files and the versions of the tools. Without git they are
 //! unknown, and the check runs. So it does when its own command is run.
@@ -24,9 +24,20 @@ pub const NODE_AGENT: &[&str] = &[
     "Cargo.lock",
 ];
 /// Everything but the manual. The packages contain README.md.
-pub const PROGRAM: &[&str] = &[":!docs", ":!ARCHITECTURE.md", ":!CONTRIBUTING.md"];
+pub const PROGRAM: &[&str] = &[
+    ":!docs",
+    ":!ARCHITECTURE.md",
+    ":!CONTRIBUTING.md",
+    ":!tests/README.md",
+    NO_RESULTS,
+];
 /// The whole tree, with the manual, which some tests read.
-pub const TREE: &[&str] = &["."];
+pub const TREE: &[&str] = &[".", NO_RESULTS];
+/// `release-check` writes this file, and recording a result must not make it stale.
+const NO_RESULTS: &str = ":!tests/results.txt";
+
+const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_PRIME: u64 = 0x100_0000_01b3;
 
 /// A tool that is not installed prints nothing.
 const TOOL_VERSIONS: &str = "rustc -vV; cc --version; go version; node --version; python3 --version; uname -r; cat /etc/os-release";
@@ -68,7 +79,7 @@ impl Check {
     }
 
     /// Whether the inputs are still the same.
-    pub fn is_current(&self) -> bool {
+    fn is_current(&self) -> bool {
         self.hash == hash_inputs(&workspace(), self.sources)
     }
 
@@ -95,15 +106,20 @@ pub fn records() -> PathBuf {
 
 /// The hash function may change with the compiler, whose version is an input anyway.
 fn hash_inputs(repository: &Path, sources: &[&str]) -> Option<u64> {
-    let mut hasher = DefaultHasher::new();
-
     let mut versions = Command::new("sh");
     versions
         .current_dir(repository)
         .env("PATH", path_with_tools())
         .args(["-c", TOOL_VERSIONS]);
-    versions.output().ok()?.stdout.hash(&mut hasher);
 
+    let mut hasher = DefaultHasher::new();
+    versions.output().ok()?.stdout.hash(&mut hasher);
+    hash_sources(repository, sources)?.hash(&mut hasher);
+    Some(hasher.finish())
+}
+
+/// Hashes the names, modes and contents of files, with the same result on every machine.
+pub fn hash_sources(repository: &Path, sources: &[&str]) -> Option<u64> {
     let mut git = Command::new("git");
     git.current_dir(repository).args([
         "ls-files",
@@ -120,13 +136,27 @@ fn hash_inputs(repository: &Path, sources: &[&str]) -> Option<u64> {
     let mut names: Vec<_> = listing.split_terminator('\0').collect();
     names.sort_unstable();
 
+    let mut hash = FNV_OFFSET;
     for name in names {
         let file = repository.join(name);
-        let is_executable =
-            fs::metadata(&file).map(|about| about.permissions().mode() & 0o100 != 0);
-        (name, is_executable.ok(), fs::read(&file).ok()).hash(&mut hasher);
+        // git still lists a file whose removal is not committed.
+        let (Ok(about), Ok(content)) = (fs::metadata(&file), fs::read(&file)) else {
+            continue;
+        };
+
+        let is_executable = about.permissions().mode() & 0o100 != 0;
+        let head = format!("{name}\0{is_executable}\0{}\0", content.len());
+        hash = fnv(fnv(hash, head.as_bytes()), &content);
     }
-    Some(hasher.finish())
+    Some(hash)
+}
+
+/// Continues an FNV-1a hash. The hash function of Rust's library may change between releases.
+fn fnv(mut hash: u64, bytes: &[u8]) -> u64 {
+    for byte in bytes {
+        hash = (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
+    }
+    hash
 }
 
 #[cfg(test)]
@@ -153,6 +183,7 @@ mod tests {
             "git add a",
             "touch a b",
             "echo more >docs/page.md",
+            "mkdir tests; echo row >tests/results.txt",
             "echo ignored >.git/info/exclude; touch ignored",
         ];
         let same = BTreeSet::from(same.map(after));

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 /// An error message for the user.
+#[derive(Debug)]
 pub struct Failure(String);
 
 impl Failure {
@@ -136,6 +137,12 @@ pub fn workspace() -> PathBuf {
         .parent()
         .expect("xtask is in the workspace")
         .to_owned()
+}
+
+/// The path of xtask. Ask before any build: once one has replaced the file, the kernel no longer
+/// gives its path.
+pub fn own_program() -> Result<PathBuf, Failure> {
+    std::env::current_exe().map_err(|error| Failure::new(format!("cannot find xtask: {error}")))
 }
 
 /// Cargo's target directory.

@@ -26,10 +26,7 @@ const LIBRARIES: [&str; 4] = [
 /// Release 0.5.0 had a stand-in for this dependency of openraft. Its items are not Kontiki's.
 const FOREIGN_CRATE: &str = " base2histogram";
 
-pub fn check(arguments: &[String]) -> Result<(), Failure> {
-    if !arguments.is_empty() {
-        return Err(Failure::new("usage: cargo xtask public-items"));
-    }
+pub fn check() -> Result<(), Failure> {
     setup::ensure(setup::BUILD)?;
 
     let target = target_dir()?;

@@ -1,247 +1,222 @@
 //! `cargo xtask release-check` runs every suite that a release needs, and prints one table.
 //!
-//! That takes many hours. So a failure does not end the run, and the next run leaves out what has
-//! [passed](crate::passed) with the same inputs. Each suite is a command of xtask.
+//! That takes many hours. So a failure does not end the run, and the [`results`] are kept in the
+//! repository. From them, [`decide`] says which suites run, in which order and with which seed, and
+//! what a run has shown. Repeating the command never turns a failure into a pass.
+
+mod decide;
+mod results;
+mod summary;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use crate::passed::{Check, PROGRAM, TREE};
-use crate::process::{Failure, run, step};
-use crate::runner::report::Outcome;
-use crate::verdict::Verdict;
+use self::decide::Next;
+use self::results::{Results, Row, Verdict};
+use self::summary::Line;
+use crate::passed::{TREE, hash_sources};
+use crate::process::{Failure, output, own_program, run, step, workspace};
+use crate::suite::{self, Length, Release, SUITES, Suite};
 use crate::{dist, setup};
 
-const USAGE: &str = "usage: cargo xtask release-check [--list | NAME…]";
-
-/// In a command, this word stands for the path of this tree's release build.
-const RELEASE: &str = "RELEASE";
-
-/// The suites that find most in the least time come first. CONTRIBUTING.md lists them too.
-const SUITES: &[Suite] = &[
-    suite("ci", "ci", TREE),
-    suite("public-items", "public-items", PROGRAM),
-    suite("defaults", "defaults", TREE),
-    suite("test", "test --all", TREE),
-    suite("upgrade-test", "upgrade-test", PROGRAM),
-    suite("clients", "clients", PROGRAM),
-    suite("kubelet-test", "kubelet-test", TREE),
-    suite("neighbour-test", "neighbour-test", PROGRAM),
-    suite("admission-test", "admission-test", PROGRAM),
-    suite("plan-test", "plan-test", PROGRAM),
-    suite("controller-test", "controller-test", PROGRAM),
-    suite("pod-test", "pod-test", PROGRAM),
-    suite("program-test", "program-test", PROGRAM),
-    suite("add-ons", "add-ons", PROGRAM),
-    suite("dist", "dist", PROGRAM),
-    suite("systemd-test", "systemd-test RELEASE", PROGRAM),
-    suite("containerd-test", "containerd-test RELEASE", PROGRAM),
-    suite("kubeadm-test", "kubeadm-test RELEASE --large", PROGRAM),
-    suite("s3-test", "s3-test RELEASE", PROGRAM),
-    suite("integration", "integration --program RELEASE", PROGRAM),
-    suite("conformance", "conformance --program RELEASE", PROGRAM),
-    suite(
-        "conformance-beyond",
-        "conformance --beyond --program RELEASE",
-        PROGRAM,
-    ),
-    suite(
-        "conformance-dra",
-        "conformance --dra --program RELEASE",
-        PROGRAM,
-    ),
-    suite("aarch64-test", "aarch64-test", PROGRAM),
-    suite("drill", "drill", PROGRAM),
-    suite(
-        "drill-targets",
-        "drill --steps death,large-packets-lost,trickle,hung-disk --targets RELEASE",
-        PROGRAM,
-    ),
-    suite("drill-volumes", "drill --volumes --seeds 0..20", PROGRAM),
-    suite("soak", "soak --program RELEASE", PROGRAM),
-    suite("model-check", "model-check", TREE),
-    suite("simulate", "simulate --minutes 60", PROGRAM),
-    suite(
-        "simulate-controllers",
-        "simulate --controllers --minutes 60",
-        PROGRAM,
-    ),
-    suite(
-        "simulate-volumes",
-        "simulate --volumes --minutes 30",
-        PROGRAM,
-    ),
-    suite("simulate-api", "simulate --api --minutes 30", PROGRAM),
-    suite("verify", "verify", PROGRAM),
-    suite("calibrate", "calibrate", PROGRAM),
-    suite("identity-test", "identity-test", PROGRAM),
-    suite("flood", "flood", PROGRAM),
-];
-
-struct Suite {
-    name: &'static str,
-    /// The arguments of xtask.
-    command: &'static str,
-    sources: &'static [&'static str],
-}
-
-const fn suite(
-    name: &'static str,
-    command: &'static str,
-    sources: &'static [&'static str],
-) -> Suite {
-    Suite {
-        name,
-        command,
-        sources,
-    }
-}
-
+/// `cargo xtask release-check [--list | NAME…]`
 pub fn command(arguments: &[String]) -> Result<(), Failure> {
     if arguments == ["--list"] {
-        SUITES.iter().for_each(|suite| println!("{}", suite.name));
+        all().for_each(|suite| println!("{}", suite.name));
         return Ok(());
     }
-    let suites = select(arguments)?;
 
-    // Once a build has replaced the file, the kernel no longer gives its path.
-    let xtask = std::env::current_exe()
-        .map_err(|error| Failure::new(format!("cannot find xtask: {error}")))?;
-    let whole = Check::new("release", TREE);
-    let outcomes: Vec<Outcome> = suites.iter().map(|suite| suite.resume(&xtask)).collect();
+    let mut chosen = select(arguments)?;
+    let xtask = own_program()?;
+    let file = workspace().join(results::FILE);
+    let earlier = Results::read(&file)?;
+    chosen.sort_by_key(|suite| decide::urgency(earlier.of(suite.name)));
 
-    print!("{}", table(&outcomes));
-    if !whole.is_current() {
-        eprintln!("xtask: warning: sources or tools have changed meanwhile; run it again");
+    let mut obstacles = Vec::new();
+    for suite in &chosen {
+        if let Some(obstacle) = resume(suite, &xtask, &file)? {
+            obstacles.push((suite.name, obstacle));
+        }
     }
 
-    let is_good =
-        |outcome: &Outcome| matches!(outcome.verdict, Verdict::Passed | Verdict::Unchanged);
-    if outcomes.iter().all(is_good) {
-        Ok(())
-    } else {
-        Err(Failure::new("suites failed"))
-    }
+    conclude(&chosen, &obstacles, &Results::read(&file)?)
+}
+
+fn all() -> impl Iterator<Item = &'static Suite> {
+    SUITES
+        .iter()
+        .filter(|suite| matches!(suite.release, Release::With(_)))
 }
 
 /// All of them without names.
 fn select(names: &[String]) -> Result<Vec<&'static Suite>, Failure> {
     if names.is_empty() {
-        return Ok(SUITES.iter().collect());
+        return Ok(all().collect());
     }
 
-    let find = |name: &String| {
-        let found = SUITES.iter().find(|suite| suite.name == name);
-        found.ok_or_else(|| Failure::new(format!("unknown suite {name:?}\n{USAGE}")))
-    };
-    names.iter().map(find).collect()
-}
-
-impl Suite {
-    fn resume(&self, xtask: &Path) -> Outcome {
-        let start = Instant::now();
-        // `test --all` has its own record of `clients`, which stands for fewer of them.
-        let check = Check::new(&format!("release-{}", self.name), self.sources);
-        let verdict = check.run(|| self.run(xtask).map(|()| Verdict::Passed));
-
-        let outcome = Outcome {
-            title: self.name.to_owned(),
-            verdict: verdict.unwrap_or_else(|failure| Verdict::Failed(failure.to_string())),
-            time: start.elapsed(),
-        };
-        outcome.print();
-        outcome
-    }
-
-    fn run(&self, xtask: &Path) -> Result<(), Failure> {
-        step(&format!("suite {}: {}", self.name, self.command));
-
-        let mut command = Command::new(xtask);
-        for word in self.command.split(' ') {
-            match word {
-                RELEASE => command.arg(release_build()?),
-                word => command.arg(word),
-            };
+    let mut suites = Vec::new();
+    for name in names {
+        let suite = suite::find(name)?;
+        if matches!(suite.release, Release::WithinTest) {
+            return Err(Failure::new(format!("{name} is a part of the suite test")));
         }
-        // A skipped test must not be recorded as a pass.
-        run(command.env("CI", "true"))
+        suites.push(suite);
     }
+    Ok(suites)
 }
 
-fn release_build() -> Result<PathBuf, Failure> {
+/// Runs a suite unless its result stands, and records the new one. Returns the reason if the suite
+/// cannot run here.
+fn resume(suite: &Suite, xtask: &Path, file: &Path) -> Result<Option<String>, Failure> {
+    let results = Results::read(file)?;
+    let last = results.of(suite.name);
+    let inputs = hash_sources(&workspace(), suite.sources);
+    let seed = match decide::next(last, inputs) {
+        Next::Keep => return Ok(None),
+        Next::Replay(seed) => Some(seed),
+        Next::Run => Some(suite::fresh_seed()),
+    };
+    let seed = seed.filter(|_| suite.takes_seed);
+
+    let mut row = Row {
+        suite: suite.name.to_owned(),
+        verdict: Verdict::Failed,
+        commit: commit(),
+        seed,
+        minutes: None,
+        inputs,
+    };
+    let program = match prepare(suite) {
+        Ok(program) => program,
+        Err(failure) => {
+            // The file has one line for each suite.
+            let reason = crate::words(&failure.to_string()).join(" ");
+            eprintln!("xtask: cannot run {}: {reason}", suite.name);
+            if decide::records_obstacle(last) {
+                row.verdict = Verdict::CannotRun(reason.clone());
+                row.seed = None;
+                Results::record(file, row)?;
+            }
+            return Ok(Some(reason));
+        }
+    };
+
+    let arguments = arguments(suite, program.as_deref(), seed);
+    step(&format!("cargo xtask {}", arguments.join(" ")));
+    let start = Instant::now();
+    // A skipped test must not be recorded as a pass.
+    let outcome = run(Command::new(xtask).args(arguments).env("CI", "true"));
+
+    row.verdict = decide::verdict(last, inputs, outcome.is_ok());
+    row.minutes = Some(start.elapsed().as_secs().div_ceil(60));
+    // After an edit during the run, it is unknown which version has passed.
+    if row.verdict == Verdict::Passed && inputs != hash_sources(&workspace(), suite.sources) {
+        row.inputs = None;
+    }
+    step(&format!("suite {}: {}", suite.name, row.verdict.word()));
+    Results::record(file, row).map(|()| None)
+}
+
+/// Provides what the suite needs, and returns the release if the suite can test a given program.
+fn prepare(suite: &Suite) -> Result<Option<PathBuf>, Failure> {
+    suite.prepare()?;
+    if !suite.takes_program {
+        return Ok(None);
+    }
+
     setup::ensure(setup::BUILD)?;
-    dist::guided::release()
+    dist::guided::release().map(Some)
 }
 
-fn table(outcomes: &[Outcome]) -> String {
-    let row =
-        |name: &str, result: &str, minutes: &str| format!("{name:20}{result:15}{minutes:>7}\n");
-
-    let mut text = format!("\n{}", row("SUITE", "RESULT", "MINUTES"));
-    for Outcome {
-        title,
-        verdict,
-        time,
-    } in outcomes
-    {
-        let minutes = format!("{:.1}", time.as_secs_f64() / 60.0);
-        text += &match verdict {
-            Verdict::Passed => row(title, "passed", &minutes),
-            Verdict::Unchanged => row(title, "passed before", "-"),
-            Verdict::Skipped(_) | Verdict::Failed(_) => row(title, "FAILED", &minutes),
-        };
+/// The arguments of xtask that run a suite for a release.
+fn arguments(suite: &Suite, program: Option<&Path>, seed: Option<u64>) -> Vec<String> {
+    let mut arguments = vec!["suite".to_owned(), suite.name.to_owned()];
+    arguments.extend(program.map(|program| format!("--program={}", program.display())));
+    arguments.extend(seed.map(|seed| format!("--seed={seed}")));
+    if let Length::Chosen { release, .. } = suite.length {
+        arguments.push(format!("--minutes={release}"));
     }
-    text
+    if let Release::With(own) = suite.release {
+        arguments.extend(own.iter().map(|word| (*word).to_owned()));
+    }
+    arguments
+}
+
+/// The current commit, followed by `+` if the tree has changes.
+fn commit() -> Option<String> {
+    let git = |arguments: &[&str]| {
+        output(Command::new("git").current_dir(workspace()).args(arguments)).ok()
+    };
+
+    let head = git(&["rev-parse", "--short=8", "HEAD"])?;
+    let changes = git(&[&["status", "--porcelain", "--"], TREE].concat())?;
+    let mark = if changes.is_empty() { "" } else { "+" };
+    Some(format!("{}{mark}", head.trim()))
+}
+
+/// Prints the results of all suites, and fails unless the chosen ones have passed.
+fn conclude(
+    chosen: &[&Suite],
+    obstacles: &[(&str, String)],
+    results: &Results,
+) -> Result<(), Failure> {
+    let mut hashes = std::collections::BTreeMap::new();
+    let mut lines = Vec::new();
+    for suite in all() {
+        let hash = || hash_sources(&workspace(), suite.sources);
+        let obstacle = obstacles.iter().find(|(name, _)| *name == suite.name);
+        lines.push(Line {
+            suite: suite.name,
+            row: results.of(suite.name),
+            inputs: *hashes.entry(suite.sources).or_insert_with(hash),
+            obstacle: obstacle.map(|(_, reason)| reason.as_str()),
+        });
+    }
+    print!("{}", summary::table(&lines, commit().as_deref()));
+
+    lines.retain(|line| chosen.iter().any(|suite| suite.name == line.suite));
+    summary::check(&lines)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn contributing_lists_exactly_the_suites() {
-        let page = include_str!("../../CONTRIBUTING.md");
-        let listed: Vec<&str> = page
-            .lines()
-            .skip_while(|line| !line.starts_with("| Suite |"))
-            .take_while(|line| !line.is_empty())
-            .filter_map(|row| row.split('`').nth(1))
-            .collect();
-
-        let names: Vec<&str> = SUITES.iter().map(|suite| suite.name).collect();
-        assert_eq!(listed, names);
+    fn line(suite: &Suite) -> Vec<String> {
+        let program = suite.takes_program.then_some(Path::new("release"));
+        arguments(suite, program, suite.takes_seed.then_some(7))
     }
 
-    /// `test --all` has the whole slow tier, the packages, aarch64 and the virtual machine.
     #[test]
-    fn a_release_gets_what_ci_leaves_out() {
-        for command in ["test --all", "model-check"] {
-            let is_run = SUITES.iter().any(|suite| suite.command == command);
-            assert!(is_run, "no suite runs {command}");
+    fn each_suite_accepts_what_the_check_gives_it() {
+        for suite in all() {
+            suite.options(&line(suite)[2..]).unwrap();
         }
     }
 
     #[test]
-    fn each_suite_is_a_command_and_each_test_command_a_suite() {
-        let commands: Vec<&str> = crate::USAGE
-            .lines()
-            .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
-            .collect();
-        let called: Vec<&str> = SUITES
-            .iter()
-            .filter_map(|suite| suite.command.split(' ').next())
-            .collect();
+    fn a_suite_gets_the_release_a_seed_and_its_full_length() {
+        let line = |name| line(suite::find(name).unwrap())[1..].join(" ");
 
-        for command in &called {
-            assert!(commands.contains(command), "{command} is no command");
+        assert_eq!(line("pod-test"), "pod-test --program=release --seed=7");
+        assert_eq!(line("simulate"), "simulate --seed=7 --minutes=60");
+        assert_eq!(
+            line("drill"),
+            "drill --program=release --seed=7 --count 40 --upgrades"
+        );
+    }
+
+    #[test]
+    fn the_committed_results_are_of_known_suites_and_no_input_of_any() {
+        let results = Results::read(&workspace().join(results::FILE)).unwrap();
+        for row in results.rows() {
+            assert!(all().any(|suite| suite.name == row.suite), "{row:?}");
         }
-        for command in commands.iter().filter(|name| name.ends_with("-test")) {
-            let is_in_test_all = *command == crate::tiers::VM_TEST;
-            assert!(
-                is_in_test_all || called.contains(command),
-                "no suite runs {command}"
-            );
+
+        let exclusion = format!(":!{}", results::FILE);
+        for suite in all() {
+            assert!(suite.sources.contains(&&*exclusion), "{}", suite.name);
         }
     }
 }

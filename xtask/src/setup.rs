@@ -159,6 +159,11 @@ pub const CONTAINERD: Needs = Needs {
     packages: &[COMPILERS, BOOTSTRAP, &[BUSYBOX, IP, RUNC, VENV]],
     pinned: &[DEBIAN_13, pinned::CONTAINERD],
 };
+/// Needed for `pod-test`.
+pub const PODS: Needs = Needs {
+    packages: &[COMPILERS, BOOTSTRAP, TEST_TOOLS, &[VENV]],
+    pinned: &[DEBIAN_13, DEBIAN_12, pinned::CONTAINERD],
+};
 /// Needed for `kubeadm-test`.
 pub const KUBEADM: Needs = Needs {
     packages: TESTS.packages,

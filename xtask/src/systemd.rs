@@ -3,14 +3,15 @@
 //! The guest is a whole Debian with its own kernel. `systemd.sh` runs there as a service, on two
 //! boots.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use crate::process::{Failure, cache, step, tools};
+use crate::suite::Options;
 use crate::vm::guest::{install, write};
 use crate::vm::machine::{Architecture, Machine};
 use crate::vm::{Scratch, guest, machine, quietly};
-use crate::{dist, programs, rootfs, setup};
+use crate::{dist, programs, rootfs};
 
 /// The packages beside the base system. The network is managed as in Debian's cloud images.
 const PACKAGES: &str = "linux-image-cloud-amd64,systemd,systemd-sysv,systemd-resolved,dbus,ca-certificates,libstdc++6,\
@@ -49,20 +50,12 @@ const SETTINGS: [(&str, &str); 5] = [
     ),
 ];
 
-/// `cargo xtask systemd-test [PACKAGE.deb | PROGRAM]`
-pub fn test(rest: &[String]) -> Result<(), Failure> {
-    if rest.len() > 1 || rest.iter().any(|file| !Path::new(file).is_file()) {
-        return Err(Failure::new(
-            "usage: cargo xtask systemd-test [PACKAGE.deb | PROGRAM]",
-        ));
-    }
-    if std::env::consts::ARCH != "x86_64" || !setup::is_root() {
-        return Err(Failure::new("systemd-test needs root on x86-64"));
-    }
-    setup::ensure(setup::SYSTEMD)?;
+/// `--program` may also name a Debian package.
+pub fn test(options: &Options) -> Result<(), Failure> {
+    options.refuse_own()?;
 
     let scratch = Scratch::new(&cache().join("vm"))?;
-    let package = match rest.first().map(PathBuf::from) {
+    let package = match options.program_file()? {
         Some(file) if file.extension().is_some_and(|extension| extension == "deb") => file,
         Some(program) => dist::deb_of(&program, &scratch.0.join("dist"))?,
         None => dist::deb_of(

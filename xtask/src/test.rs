@@ -9,7 +9,7 @@ use crate::runner::report::Report;
 use crate::runner::{self, Test};
 use crate::setup::test_tools::Missing;
 use crate::verdict::Verdict;
-use crate::{aarch64, dist, etcd, pinned, programs, rootfs, setup, suites, tiers, vm, web_view};
+use crate::{aarch64, dist, etcd, pinned, programs, rootfs, setup, tiers, vm, web_view};
 
 /// Tests that are built and have what they need.
 pub struct Selection {
@@ -127,10 +127,10 @@ impl Selection {
         let has = |pattern: &str| tests.iter().any(|test| test.title.starts_with(pattern));
         let mut variables = Vec::new();
         if has(tiers::ETCD_CLIENT) {
-            variables.extend(suites::etcd_client()?);
+            variables.extend(clients::packaged::etcd_client()?);
         }
         if has(tiers::PYTHON) {
-            variables.push(suites::python()?);
+            variables.push(clients::packaged::python()?);
         }
         if has(tiers::BROWSER) {
             variables.push(web_view::browser()?);
@@ -157,7 +157,7 @@ impl Selection {
             variables.push(clients::examples::build_rust()?);
         }
         if has(tiers::PATRONI) {
-            variables.extend(suites::patroni()?);
+            variables.extend(clients::packaged::patroni()?);
         }
         if has(tiers::KUBELET) {
             setup::ensure(setup::CONTAINERD)?;

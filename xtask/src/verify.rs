@@ -1,5 +1,5 @@
-//! `cargo xtask verify` runs `kontiki bench verify` for an hour on the store, and for an hour on
-//! the Kubernetes API. [`calibration`] shows that this checker finds real bugs.
+//! The suite `verify` runs `kontiki bench verify` on the store, and for as long on the Kubernetes
+//! API. [`calibration`] shows that this checker finds real bugs.
 
 pub mod calibration;
 
@@ -7,39 +7,32 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::process::{Failure, run, step};
-use crate::{programs, setup};
+use crate::programs;
+use crate::suite::Options;
 
 /// They are named, because the command would only warn of a default fault that is impossible here.
 const FAULTS: &str = "--faults=kill,pause,partition,defragment,inbound,power-loss,clock,lag,outbound,\
                       compact,reset,stall,membership";
 
-pub fn command(rest: &[String]) -> Result<(), Failure> {
-    let program = match rest {
-        [] => prepare(None)?,
-        [program] => prepare(Some(program))?,
-        _ => return Err(Failure::new("usage: cargo xtask verify [PROGRAM]")),
-    };
+/// A seed without minutes gets one minute on each, which starts the round of that seed.
+pub fn store_and_api(options: &Options) -> Result<(), Failure> {
+    options.refuse_own()?;
+    let program = program(options)?;
+    let seconds_each = options.minutes.unwrap_or(2) * 30;
 
     for (subject, flags) in [("the store", &[][..]), ("the API", &["--api"])] {
-        step(&format!("verifying {subject} for an hour"));
+        step(&format!("verifying {subject} for {seconds_each} s"));
         let mut verify = Command::new(&program);
         run(verify
-            .args(["bench", "verify", "--duration=1h", FAULTS])
+            .args(["bench", "verify", FAULTS])
+            .arg(format!("--duration={seconds_each}s"))
+            .args(options.seed.map(|seed| format!("--seed={seed}")))
             .args(flags))?;
     }
     Ok(())
 }
 
-/// Sets up what the faults need, and returns the named program or else an optimised build.
-fn prepare(named: Option<&String>) -> Result<PathBuf, Failure> {
-    if !setup::is_root() {
-        return Err(Failure::new("the faults of `bench verify` need root"));
-    }
-    setup::ensure(setup::VERIFY)?;
-
-    match named {
-        Some(program) => std::fs::canonicalize(program)
-            .map_err(|error| Failure::new(format!("{program}: {error}"))),
-        None => programs::optimised(),
-    }
+/// The named program, or else an optimised build.
+fn program(options: &Options) -> Result<PathBuf, Failure> {
+    options.program_file()?.map_or_else(programs::optimised, Ok)
 }

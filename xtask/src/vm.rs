@@ -32,9 +32,6 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
         }
         _ => (None, rest),
     };
-    if std::env::consts::ARCH != "x86_64" {
-        return Err(Failure::new("vm-test supports only x86-64"));
-    }
 
     setup::ensure(setup::VM)?;
     let kernel = match kernel {

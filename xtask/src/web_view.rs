@@ -4,8 +4,9 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use crate::clients::packaged;
 use crate::process::{Failure, cache, cargo, path_with_tools, run, step, timed, workspace, write};
-use crate::{programs, setup, suites};
+use crate::{programs, setup};
 
 const PLAYWRIGHT: &str = "playwright==1.66.1";
 const CHECKERS: [&str; 2] = ["typescript@5.9.3", "@biomejs/biome@2.6.11"];
@@ -20,7 +21,7 @@ pub fn browser() -> Result<(&'static str, PathBuf), Failure> {
     setup::ensure(setup::BROWSER)?;
     Ok((
         "KONTIKI_BROWSER",
-        suites::virtual_environment("suites/browser", &[PLAYWRIGHT])?,
+        packaged::virtual_environment("suites/browser", &[PLAYWRIGHT])?,
     ))
 }
 

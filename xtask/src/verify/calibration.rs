@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use crate::etcd;
 use crate::process::{Failure, run, step};
+use crate::suite::Options;
 
 const USAGE: &str = "usage: cargo xtask calibrate [--program FILE] [BUG…]";
 const TIME_LIMIT_S: u64 = 600;
@@ -89,13 +90,9 @@ struct Seen {
     anomalies: BTreeMap<String, u64>,
 }
 
-pub fn command(rest: &[String]) -> Result<(), Failure> {
-    let (program, numbers) = match rest {
-        [flag, program, numbers @ ..] if flag == "--program" => (Some(program), numbers),
-        numbers => (None, numbers),
-    };
-    let bugs = select(numbers)?;
-    let program = super::prepare(program)?;
+pub fn command(options: &Options) -> Result<(), Failure> {
+    let bugs = select(&options.own)?;
+    let program = super::program(options)?;
 
     let mut runs = BTreeMap::new();
     for run in bugs.iter().flat_map(|bug| [bug.broken, bug.fixed]) {
