@@ -63,7 +63,8 @@ fn the_store_keeps_its_promises() {
             println!("{}", report(seed, &run));
         }
         ["--minutes", minutes] => {
-            let first = u64::from(rand::random::<u32>());
+            let given = std::env::var("KONTIKI_SEED").map(|seed| seed.parse().unwrap());
+            let first = given.unwrap_or_else(|_| u64::from(rand::random::<u32>()));
             explore(
                 first..,
                 Duration::from_secs_f64(minutes.parse::<f64>().unwrap() * 60.0),

@@ -204,7 +204,8 @@ fn the_last_write_of_a_claim_is_in_use_or_reported() {
         Some(("--seed", seed)) => check(seed.parse().unwrap()),
         Some(("--minutes", minutes)) => {
             let end = Instant::now() + Duration::from_secs(60) * minutes.parse().unwrap();
-            let first = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros() as u64;
+            let drawn = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros() as u64;
+            let first = std::env::var("KONTIKI_SEED").map_or(drawn, |seed| seed.parse().unwrap());
             let seeds = (first..).take_while(|_| Instant::now() < end);
 
             let count = seeds.map(check).count();
