@@ -215,6 +215,9 @@ const LEFT_TO_VM: &[&str] = &[
     "node-agent/pods huge_pages::a_container_",
 ];
 
+/// Tests of a state that a machine with only cgroup v2 cannot be in. CI lets them skip there.
+const CGROUP_V1_ONLY: &[&str] = &["node-agent/escapes devices::device_nodes_cannot_be_opened_"];
+
 /// Tests that measure time.
 const ALONE: &[&str] = &[
     FAILOVER_SPEED,
@@ -273,6 +276,11 @@ pub fn is_left_to_vm(title: &str) -> bool {
     matches_any(LEFT_TO_VM, title)
 }
 
+/// Whether the test has skipped because it does not apply to a machine with only cgroup v2.
+pub fn lacks_cgroup_v1(title: &str, reason: &str, is_unified: bool) -> bool {
+    is_unified && matches_any(CGROUP_V1_ONLY, title) && reason.contains("cgroup v1")
+}
+
 fn matches_any(patterns: &[&str], title: &str) -> bool {
     patterns.iter().any(|pattern| title.starts_with(pattern))
 }
@@ -317,6 +325,7 @@ pub fn check(titles: &[&str]) -> Result<(), Failure> {
         .iter()
         .chain(GUARDS)
         .chain(LEFT_TO_VM)
+        .chain(CGROUP_V1_ONLY)
         .chain(ALONE)
         .chain(ON_REQUEST)
         .chain(ROOT)
@@ -383,8 +392,20 @@ mod tests {
     }
 
     #[test]
+    fn a_test_of_cgroup_v1_may_skip_only_on_cgroup_v2_and_only_for_that() {
+        let listed = CGROUP_V1_ONLY[0];
+        let reason = "it needs cgroup v1";
+
+        assert!(lacks_cgroup_v1(listed, reason, true));
+        assert!(!lacks_cgroup_v1(listed, reason, false));
+        assert!(!lacks_cgroup_v1(listed, "it needs root", true));
+        assert!(!lacks_cgroup_v1("node-agent/escapes a", reason, true));
+    }
+
+    #[test]
     fn a_pattern_without_a_test_is_named() {
         let mut titles = [SLOW, GUARDS, LEFT_TO_VM, ALONE, ON_REQUEST, ROOT].concat();
+        titles.extend(CGROUP_V1_ONLY);
         titles.extend(test_tools::patterns());
         assert!(check(&titles).is_ok());
         titles.retain(|title| *title != PYTHON);

@@ -33,7 +33,8 @@ fn device_nodes_created_in_a_container_cannot_be_opened() {
 #[test]
 fn device_nodes_cannot_be_opened_without_device_rules_either() {
     if is_unified() {
-        return;
+        // `support::skip` is for what the virtual machine has, and that has cgroup v2.
+        return eprintln!("skipped: it needs cgroup v1");
     }
     // The test must not run with rules, so a hierarchy that cannot be unmounted fails it.
     let hide = r#"set -e

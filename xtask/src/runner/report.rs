@@ -2,6 +2,7 @@
 //! counts.
 
 use std::cmp::Reverse;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::process::{Failure, is_ci};
@@ -104,9 +105,12 @@ impl Report {
             .find(|outcome| outcome.title == tiers::VM_TEST);
         let vm_has_passed =
             vm.is_some_and(|vm| matches!(vm.verdict, Verdict::Passed | Verdict::Unchanged));
+        let is_unified = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
         let may_skip = |title: &str, reason: &str| {
             let runs_in_vm = vm_has_passed || tiers::is_left_to_vm(title);
-            !is_ci || (runs_in_vm && reason.contains(tiers::VM_TEST))
+            !is_ci
+                || (runs_in_vm && reason.contains(tiers::VM_TEST))
+                || tiers::lacks_cgroup_v1(title, reason, is_unified)
         };
 
         let mut left_out = Vec::new();
