@@ -13,7 +13,6 @@ mod dev;
 mod devices;
 mod disabled_parts;
 mod envtest;
-mod failover;
 mod first_hour;
 mod guards;
 mod history;

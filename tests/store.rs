@@ -8,6 +8,7 @@ mod etcd_process;
 mod etcdctl;
 mod etcdctl_auth;
 mod etcdctl_commands;
+mod failover;
 mod full_disk;
 mod gateway;
 mod heavy_requests;

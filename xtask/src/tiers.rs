@@ -42,7 +42,7 @@ pub const GO_EXAMPLE: &str = "e2e examples::lock::go_";
 pub const RUST_EXAMPLE: &str = "e2e examples::lock::rust_";
 pub const PORCUPINE: &str = "e2e examples::porcupine::";
 
-const FAILOVER_SPEED: &str = "e2e kubernetes::failover::speed::";
+const FAILOVER_SPEED: &str = "e2e store::failover::speed::";
 const SERVICES_SPEED: &str = "node-agent/runtime services::one_change_among_thousands_";
 
 /// Tests of neither tier: they run when a command or a filter names them.
