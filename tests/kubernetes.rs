@@ -1,4 +1,6 @@
 //! Clusters of servers and node agents, as Kubernetes' clients see them.
+//!
+//! xtask: needs iproute2
 
 mod api_conformance;
 mod api_faults;

@@ -1,4 +1,6 @@
 //! What an operator does after the first day, on simulated machines: `docs/guide/operations.md`.
+//!
+//! xtask: slow, needs iproute2 nftables
 
 mod api_address;
 mod backup;

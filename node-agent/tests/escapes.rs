@@ -4,6 +4,8 @@
 //! `restricted` level. Most are rows of [`fixture::Attack`]; those that need a special plan or a
 //! check of the node are separate tests. Write an attack so that it does no harm if it succeeds.
 //! Needs root.
+//!
+//! xtask: root, needs busybox-static iproute2
 
 #![allow(
     clippy::disallowed_methods,

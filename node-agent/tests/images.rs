@@ -2,6 +2,8 @@
 //! rejected or interrupted images must leave nothing behind.
 //!
 //! Needs root, because layers contain owners and devices.
+//!
+//! xtask: root, needs busybox-static iproute2
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,5 +1,7 @@
 //! Pods of several machines reach each other. Each machine has a network of its own: two share a
 //! link, and a router that does not know pods leads to the third. Needs root.
+//!
+//! xtask: root, needs busybox-static iproute2
 
 #![allow(
     clippy::disallowed_methods,
@@ -139,6 +141,7 @@ fn tunnels_work_on_a_shared_link_as_well() {
     }
 }
 
+// xtask: left-to-vm
 #[test]
 fn wireguard_carries_both_families_and_forgets_removed_nodes() {
     let site = Site::build(Mode::WireGuard);

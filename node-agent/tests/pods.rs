@@ -1,5 +1,7 @@
 //! Runs pods with the real worker and runtime. Only the API and the image store are fakes. Needs
 //! root.
+//!
+//! xtask: root, needs busybox-static iproute2
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,4 +1,6 @@
 //! Runs busybox containers through a real shim. Needs root.
+//!
+//! xtask: root, needs busybox-static iproute2 nftables procps
 
 #![allow(
     clippy::disallowed_methods,

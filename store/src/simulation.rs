@@ -5,6 +5,8 @@
 //! [`clients`]' requests, and the order of all tasks ([`executor`]). `crate::io` leads here while a
 //! simulation runs on the current thread. `docs/design/simulator.md` says what is checked and
 //! what is not covered.
+//!
+//! xtask: slow, guard
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -19,11 +19,13 @@ async fn run(variable_name: &str) {
 }
 
 /// That release sends no valid `:authority`.
+// xtask: slow, needs go, uses etcd-go-sample
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn release_3_5_0_uses_a_store() {
     run("KONTIKI_ETCD_GO_SAMPLE").await;
 }
 
+// xtask: on-request, needs go, uses etcd-go-all
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_release_uses_a_store() {
     run("KONTIKI_ETCD_GO").await;

@@ -1,4 +1,6 @@
 //! fabric8, the official Java client, and jetcd. The programs are in `java/`.
+//!
+//! xtask: slow, uses java-clients
 
 use std::ffi::OsStr;
 use std::process::Command;

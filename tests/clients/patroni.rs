@@ -1,5 +1,7 @@
 //! PostgreSQL under Patroni keeps its primary when our leader dies, and fails over once when the
 //! primary does.
+//!
+//! xtask: on-request, uses patroni
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Opens the data that earlier releases wrote, compares its content, and uses it.
+//!
+//! xtask: root
 
 use std::fs;
 use std::process::Command;
@@ -131,6 +133,7 @@ fn a_server_keeps_its_objects_and_an_agent_its_images_and_volumes() {
     }
 }
 
+// xtask: slow
 #[test]
 fn a_development_cluster_starts_again() {
     for recording in Recording::with("dev") {

@@ -1,4 +1,6 @@
 //! Opens the three machines that `record-cluster.sh` has operated, and restores their backups.
+//!
+//! xtask: slow
 
 use std::fs;
 use std::path::Path;

@@ -3,6 +3,8 @@
 //!
 //! `cargo xtask upgrade-test` sets `KONTIKI_PREVIOUS` to the program of a release. Without it, the
 //! machines start with this tree's program too.
+//!
+//! xtask: slow
 
 mod elections;
 mod leases;

@@ -1,5 +1,7 @@
 //! Snapshots of every route, so that a removal shows in review. `docs/reference/cli.md` does the
 //! same for commands and flags.
+//!
+//! xtask: user-namespaces
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;

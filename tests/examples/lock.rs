@@ -6,11 +6,13 @@ use std::process::Command;
 use crate::support::store::StoreCluster;
 use crate::support::{Process, await_eq, variable};
 
+// xtask: slow, needs go, uses go-example
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn go_waits_for_the_lock_and_watches() {
     check("KONTIKI_LOCK_GO").await;
 }
 
+// xtask: slow, uses rust-example
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rust_waits_for_the_lock_and_watches() {
     check("KONTIKI_LOCK_RUST").await;

@@ -1,4 +1,6 @@
 //! Porcupine and the checker of `kontiki bench verify` judge the same histories of real clusters.
+//!
+//! xtask: slow, needs go, uses porcupine
 
 use std::process::Command;
 

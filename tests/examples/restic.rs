@@ -1,5 +1,7 @@
 //! Takes the data of `examples/visits` through S3 to a new cluster, as `docs/guide/application.md`
 //! says. `cargo xtask s3-test` provides restic and SeaweedFS.
+//!
+//! xtask: on-request, uses restic
 
 use std::path::{Path, PathBuf};
 use std::slice;

@@ -1,4 +1,6 @@
 //! Runs the commands of `docs/guide/application.md` on three machines.
+//!
+//! xtask: slow, needs redis-tools
 
 use crate::support::dev::TIMEOUT;
 use crate::support::machines::{Machine, Network};

@@ -1,4 +1,6 @@
 //! Raw block volumes on a disk of the node. `clients/csi.rs` has those of drivers.
+//!
+//! xtask: root
 
 use serde_json::{Value, json};
 

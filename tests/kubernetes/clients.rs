@@ -1,5 +1,7 @@
 //! Helm 3 and 4, client-go, controller-runtime and the JavaScript client. `cargo xtask clients`
 //! builds and runs them.
+//!
+//! xtask: slow, uses kubernetes-clients
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -14,6 +16,7 @@ fn clients() -> PathBuf {
         .into()
 }
 
+// xtask: needs go
 mod go {
     #[path = "../csi.rs"]
     mod csi;
@@ -223,6 +226,7 @@ mod go {
         dev.stop();
     }
 
+    // xtask: guard, uses go-comparisons
     #[test]
     fn certificates_are_accepted_and_refused_as_by_go() {
         let mut dev = Dev::start(1, 1);
@@ -284,6 +288,7 @@ mod go {
     }
 }
 
+// xtask: needs node
 mod javascript {
     use super::*;
 

@@ -1,4 +1,6 @@
 //! Settings that a server is given, and that nodes follow without a flag.
+//!
+//! xtask: slow
 
 use serde_json::json;
 

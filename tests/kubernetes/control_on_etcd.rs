@@ -1,4 +1,6 @@
 //! `kontiki control` on Debian's etcd: the control plane does not depend on Kontiki's store.
+//!
+//! xtask: slow
 
 use std::time::Duration;
 

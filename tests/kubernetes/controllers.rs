@@ -1,5 +1,7 @@
 //! Replays stories that were recorded from Kubernetes' controller manager and scheduler.
 //! `cargo xtask controller-test` compares many more with the programs themselves.
+//!
+//! xtask: slow, needs python3
 
 use std::process::Command;
 

@@ -1,4 +1,6 @@
 //! What the clients of a server see when it can no longer follow the store.
+//!
+//! xtask: slow
 
 use std::sync::Arc;
 

@@ -3,6 +3,8 @@
 //!
 //! Each fault is tried once. For more trials and their times, set `KONTIKI_TRIALS` and pass
 //! `--nocapture`.
+//!
+//! xtask: slow
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;

@@ -1,4 +1,6 @@
 //! `kontiki dev` at a user's desk: clusters with a name, images, faults, and all that without root.
+//!
+//! xtask: slow, needs procps
 
 mod bench;
 mod faults;

@@ -1,4 +1,6 @@
 //! Device plugins on a whole cluster: kubectl, a server, a node agent and a plugin.
+//!
+//! xtask: slow
 
 mod claims;
 mod driver;
@@ -158,6 +160,7 @@ containerEdits:
       busybox mount --bind /run/library $root/proc/version
 "#;
 
+// xtask: guard
 #[test]
 fn a_cdi_device_brings_its_nodes_mounts_variables_and_hooks() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,6 @@
 //! `--disable`: a part that is turned off touches nothing.
+//!
+//! xtask: slow
 
 use std::net::TcpStream;
 use std::process::Command;

@@ -1,4 +1,6 @@
 //! What a new user does first: starts machines, and runs commands without naming the cluster.
+//!
+//! xtask: slow, guard
 
 use crate::support::dev::TIMEOUT;
 use crate::support::machines::{KUBECONFIG, Machine, Network};

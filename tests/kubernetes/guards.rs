@@ -1,4 +1,6 @@
 //! What others have written reaches no output with a Secret's value or a control character in it.
+//!
+//! xtask: slow, guard
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

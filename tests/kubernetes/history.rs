@@ -1,4 +1,6 @@
 //! `kontiki history` and `kontiki undo`: `docs/guide/history.md`.
+//!
+//! xtask: slow, guard
 
 use std::path::Path;
 use std::process::Command;

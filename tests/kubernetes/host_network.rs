@@ -1,4 +1,6 @@
 //! Pods on a machine that they share with firewalls, udev and an administrator.
+//!
+//! xtask: slow, needs curl iptables nftables
 
 use serde_json::json;
 

@@ -1,4 +1,6 @@
 //! An application that clients outside of the cluster open by its Ingress, as most charts have one.
+//!
+//! xtask: slow, needs curl
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,6 @@
 //! Machines join a cluster with the commands that its first server prints.
+//!
+//! xtask: slow, guard, needs curl
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

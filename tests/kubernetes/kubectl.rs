@@ -3,6 +3,8 @@
 //!
 //! `control/tests/server/kubectl.rs` covers the verbs in detail, against the API server alone. Here
 //! the pods run.
+//!
+//! xtask: slow
 
 use crate::support::Kubectl;
 use crate::support::dev::{Dev, TIMEOUT};

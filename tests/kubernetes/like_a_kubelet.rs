@@ -1,5 +1,7 @@
 //! What programs in pods and tools on the node expect of a kubelet with runc. `tests/pods` compares
 //! with the real ones.
+//!
+//! xtask: root
 
 use std::collections::BTreeMap;
 use std::path::Path;

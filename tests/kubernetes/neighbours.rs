@@ -1,4 +1,6 @@
 //! Nodes beside the real programs of Debian 13. `cargo xtask neighbour-test` runs these tests.
+//!
+//! xtask: on-request, uses neighbours
 
 mod firewalls;
 mod nginx;

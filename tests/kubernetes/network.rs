@@ -1,5 +1,7 @@
 //! The pod network across machines: routes and tunnels, dual stack, load balancers, policies and
 //! CNI plugins.
+//!
+//! xtask: slow, needs containernetworking-plugins curl nftables redis-tools
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -195,6 +197,7 @@ const VERDICTS: &str = "
     g  -- -- -- ++ ++ ++ ++ ++
     h  -- -- -- ++ ++ ++ ++ ++";
 
+// xtask: guard
 #[test]
 fn policies_give_the_same_verdicts_for_both_families() {
     let mut dev = Dev::start_by(Command::new(KONTIKI), 1, 2, &DUAL_STACK);

@@ -1,4 +1,6 @@
 //! What a node offers besides ordinary pods, and what it keeps when its agent dies.
+//!
+//! xtask: slow
 
 mod containers;
 mod kubelet;

@@ -1,4 +1,6 @@
 //! Identity providers, proxies and large objects, as Kubernetes' users bring them.
+//!
+//! xtask: slow, guard
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};

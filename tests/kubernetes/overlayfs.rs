@@ -1,4 +1,6 @@
 //! The commands that start a cluster say when its directory can hold no pod, as in most containers.
+//!
+//! xtask: slow, guard
 
 use serde_json::json;
 

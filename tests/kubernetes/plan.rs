@@ -1,4 +1,6 @@
 //! `kontiki plan` and `kontiki trace`, beside what the cluster then does.
+//!
+//! xtask: slow
 
 use std::process::Command;
 

@@ -1,4 +1,6 @@
 //! Pods on a whole cluster: kubectl, three servers, two node agents.
+//!
+//! xtask: slow
 
 use std::path::Path;
 use std::process::Command;

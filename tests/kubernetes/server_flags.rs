@@ -1,5 +1,7 @@
 //! The configuration files that a server shares with Kubernetes: audit policy, webhooks, admission
 //! settings and scheduler profiles.
+//!
+//! xtask: slow, guard
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -1,4 +1,6 @@
 //! Services in a further range, on a whole cluster.
+//!
+//! xtask: user-namespaces
 
 use std::process::Command;
 

@@ -1,4 +1,6 @@
 //! Pods that find each other and the API server by name, on a whole cluster.
+//!
+//! xtask: root
 
 use std::path::PathBuf;
 

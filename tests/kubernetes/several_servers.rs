@@ -1,4 +1,6 @@
 //! Three API servers act as one: limits hold across them, and kubectl survives the loss of any.
+//!
+//! xtask: slow
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -66,6 +68,7 @@ async fn race(clients: &[kube::Client], resource: &str, mut object: Value, refus
     results.iter().flatten().count()
 }
 
+// xtask: guard
 #[test]
 fn an_apply_loses_at_most_the_request_in_flight_when_its_server_dies() {
     let mut dev = Dev::start(3, 0);

@@ -1,5 +1,7 @@
 //! Follows `docs/guide/kubelet.md` with a real kubelet, kube-proxy and containerd.
 //! `cargo xtask kubelet-test` runs it.
+//!
+//! xtask: on-request, needs containernetworking-plugins go, uses kubelet
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -3,6 +3,8 @@
 //!
 //! Afterwards, that history must satisfy the invariants, all work must finish, and deleting it must
 //! leave nothing behind.
+//!
+//! xtask: slow, guard, alone
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,5 +1,7 @@
 //! exec, attach, cp, port-forward, proxies and `run -it` of every installed kubectl against a whole
 //! cluster.
+//!
+//! xtask: slow
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

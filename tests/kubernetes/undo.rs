@@ -1,4 +1,6 @@
 //! After `kontiki undo`, things work as they did; and it takes back a whole mistake.
+//!
+//! xtask: slow
 
 use std::path::Path;
 
@@ -81,6 +83,7 @@ fn says(kubeconfig: &Path, line: &str, parts: &[&str]) -> String {
     said
 }
 
+// xtask: guard
 #[test]
 fn a_deleted_namespace_comes_back_with_its_data_also_in_two_runs() {
     let mut dev = Dev::start(1, 1);

@@ -1,4 +1,6 @@
 //! Stored objects that the API server would never have written.
+//!
+//! xtask: slow, guard
 
 use std::time::Duration;
 

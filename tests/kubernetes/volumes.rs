@@ -1,4 +1,6 @@
 //! Persistent volumes on a whole cluster: kubectl, a server, two node agents.
+//!
+//! xtask: slow, guard, needs procps
 
 mod flex;
 mod kept;

@@ -1,4 +1,6 @@
 //! The web view, in Chromium. The scripts are in `tests/web_view`.
+//!
+//! xtask: slow, uses browser
 
 use std::process::Command;
 

@@ -1,4 +1,6 @@
 //! Controllers and the scheduler with real pods, as kubectl shows them.
+//!
+//! xtask: slow
 
 use serde_json::{Value, json};
 

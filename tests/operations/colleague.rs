@@ -1,4 +1,6 @@
 //! A user with a role in one namespace, who works from another machine.
+//!
+//! xtask: guard
 
 use std::process::Output;
 

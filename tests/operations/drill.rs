@@ -6,6 +6,8 @@
 //! `kontiki status` claims. After each, `lab.rs` checks that the cluster is healthy and has lost
 //! nothing. The seed decides steps, machines and variants; timing is real, so a replay may differ.
 //! `cargo xtask drill` sets the variables, and without them this is a short run.
+//!
+//! xtask: needs e2fsprogs
 
 mod accidents;
 mod advice;

@@ -1,5 +1,7 @@
 //! `kontiki import` and `kontiki backup export`, on what kubeadm would leave on a machine.
 //! `cargo xtask kubeadm-test` runs real kubeadm.
+//!
+//! xtask: guard
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};

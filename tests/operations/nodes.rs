@@ -1,5 +1,7 @@
 //! A node finds its place again by itself: beside a copy of its machine, and after a restore, a
 //! rotation, a hung disk, a wrong clock or the loss of its address.
+//!
+//! xtask: needs curl
 
 use tempfile::TempDir;
 

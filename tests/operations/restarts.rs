@@ -1,5 +1,7 @@
 //! What a single machine goes on serving while its agent, its server or its data plane is away.
 //! `compatibility/rolling_upgrade.rs` restarts three.
+//!
+//! xtask: guard
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;

@@ -6,6 +6,8 @@
 //! reads the nodes' disks to find that write, and runs the printed command.
 //!
 //! `cargo xtask drill --volumes` sets the variables, and without them this is a short run.
+//!
+//! xtask: guard
 
 mod cluster;
 

@@ -1,5 +1,7 @@
 //! `kontiki bench` runs every load and fault on Kontiki and on a real etcd. The measured values are
 //! not checked. The modules plant the conditions that its verdicts have to name.
+//!
+//! xtask: slow, needs e2fsprogs
 
 mod bottlenecks;
 mod comparisons;
@@ -105,6 +107,8 @@ fn assert_complete(results: &Value, servers: usize) {
     }
 }
 
+// Its fixed rate of puts is more than a debug cluster sustains beside the floods of other tests.
+// xtask: alone
 #[test]
 fn every_load_runs_on_kontiki_and_etcd() {
     let etcd = client("etcd").display().to_string();
@@ -392,6 +396,7 @@ fn a_benchmark_interrupted_during_a_disk_stall_cleans_up() {
 
 /// The first fault is a partition that lasts until the majority has written and the other member
 /// has been read.
+// xtask: guard
 #[test]
 fn verification_passes_unless_reads_are_serializable() {
     let (dir, report) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -492,6 +497,7 @@ fn devices(dir: &Path) -> usize {
     .count()
 }
 
+// xtask: alone
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_server_is_measured_by_its_endpoints() {
     let cluster = StoreCluster::start(1).await;

@@ -1,4 +1,6 @@
 //! `kontiki bench failover`: each test plants a condition, and sees the command name it.
+//!
+//! xtask: slow
 
 mod healing;
 mod proxy;

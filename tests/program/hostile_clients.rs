@@ -1,5 +1,7 @@
 //! Denial-of-service attacks: the server rejects them, limits its memory use, and keeps serving
 //! other clients.
+//!
+//! xtask: slow
 
 mod api;
 mod kinds;

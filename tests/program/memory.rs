@@ -1,4 +1,6 @@
 //! The program gives memory back to the kernel once it has no use for it.
+//!
+//! xtask: slow
 
 use std::time::Duration;
 

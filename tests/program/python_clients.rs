@@ -1,5 +1,7 @@
 //! Python clients of etcd over gRPC and the JSON gateway: all of their commands, against each of
 //! three members. And the official client of Kubernetes against a whole cluster.
+//!
+//! xtask: slow, uses python-clients
 
 use std::path::Path;
 use std::process::Command;

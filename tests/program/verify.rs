@@ -1,5 +1,7 @@
 //! `kontiki bench verify` with its own faults, on the Kubernetes API, on running clusters, and on
 //! saved histories.
+//!
+//! xtask: slow, needs e2fsprogs
 
 mod api;
 mod faults;

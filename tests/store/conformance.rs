@@ -103,6 +103,7 @@ macro_rules! compare_with {
 }
 
 compare_with!(etcd_3_4, with_pinned_etcd());
+// xtask: slow, uses etcd-3.7
 compare_with!(
     etcd_3_7,
     with_current_etcd(),

@@ -4,6 +4,8 @@
 //! The suite connects to `localhost:2379` and adds a member named `node4`, so it runs in separate
 //! network and mount namespaces with its own hosts file. Two test cases need special treatment; see
 //! the comments.
+//!
+//! xtask: slow, needs busybox-static, uses etcd-client
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -1,5 +1,7 @@
 //! The program started as `etcd`: flags, environment variables, files, log lines, exit codes and
 //! sockets match etcd's.
+//!
+//! xtask: slow, guard
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Read, Write};

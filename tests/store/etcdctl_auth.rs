@@ -1,4 +1,6 @@
 //! Users, roles and permissions on three members, managed with unmodified etcdctl.
+//!
+//! xtask: slow, guard
 
 use crate::support::store::StoreCluster;
 use crate::support::{Etcdctl, text};

@@ -289,6 +289,7 @@ async fn until_leaderless(channel: tonic::transport::Channel) -> pb::StatusRespo
     }
 }
 
+// xtask: slow, alone
 mod speed {
     use super::*;
 

@@ -3,6 +3,8 @@
 //! [`catch_up`] has the disks that are too small for a snapshot.
 //!
 //! The disk is a small tmpfs in the mount namespace of the test's thread, and disappears with it.
+//!
+//! xtask: root
 
 mod catch_up;
 

@@ -2,6 +2,8 @@
 //!
 //! The tests compare that thread's CPU time with the whole process', so the load of the machine
 //! does not matter.
+//!
+//! xtask: slow
 
 use std::fs;
 

@@ -1,5 +1,7 @@
 //! The request patterns of a kube-apiserver: optimistic transactions, paginated lists at one
 //! revision, watches with progress requests, racing compactors, objects with a lease.
+//!
+//! xtask: slow, guard
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,7 @@
 //! Many keys and a long history: full scans need little memory, and compaction does not block
 //! writes.
+//!
+//! xtask: slow
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,7 @@
 //! A member that has lost its log starts with the same flags, and so with the same ids. It must not
 //! take part.
+//!
+//! xtask: slow, guard
 
 use std::time::Duration;
 

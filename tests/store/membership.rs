@@ -1,5 +1,7 @@
 //! Membership changes under load, with real processes and unmodified etcdctl: a cluster grows,
 //! loses its leader, replaces a dead member and shrinks without losing an acknowledged write.
+//!
+//! xtask: guard
 
 use std::time::Duration;
 
@@ -84,6 +86,7 @@ fn exits_after_removal(cluster: &mut StoreCluster, member: usize) {
     );
 }
 
+// xtask: slow
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_write_is_lost_during_membership_changes() {
     let mut cluster = StoreCluster::start(1).await;

@@ -1,4 +1,6 @@
 //! A restarted member never serves older data than before it was killed.
+//!
+//! xtask: slow, guard
 
 use std::time::Duration;
 

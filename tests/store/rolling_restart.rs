@@ -3,6 +3,8 @@
 //!
 //! etcdctl watches and writes through all endpoints; another client lists and watches like a
 //! Kubernetes informer. There are no errors, and every change is delivered once and in order.
+//!
+//! xtask: slow, guard, alone
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -1,5 +1,7 @@
 //! Backups and migration from and to etcd: snapshots are exchanged between Debian's etcd, etcdctl
 //! and Kontiki.
+//!
+//! xtask: slow, guard
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};

@@ -1,5 +1,7 @@
 //! Members that are not scheduled for a while, played with SIGSTOP, cause no needless elections and
 //! end no leases.
+//!
+//! xtask: slow
 
 use std::time::Duration;
 
@@ -35,6 +37,7 @@ async fn term(cluster: &StoreCluster) -> u64 {
         .raft_term
 }
 
+// xtask: alone
 #[tokio::test]
 async fn a_stall_of_the_whole_machine_causes_no_election() {
     let mut cluster = StoreCluster::start(3).await;
@@ -52,6 +55,7 @@ async fn a_stall_of_the_whole_machine_causes_no_election() {
     }
 }
 
+// xtask: alone
 #[tokio::test]
 async fn timeouts_widen_until_they_outlast_the_leaders_stalls() {
     let mut cluster = StoreCluster::start(3).await;
@@ -70,6 +74,7 @@ async fn timeouts_widen_until_they_outlast_the_leaders_stalls() {
     assert_eq!(elections[2..], [false; 4], "{elections:?}");
 }
 
+// xtask: guard
 #[tokio::test]
 async fn a_leader_that_stalled_revokes_no_lease_that_its_successor_renewed() {
     let mut cluster = StoreCluster::start(3).await;

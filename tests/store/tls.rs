@@ -1,4 +1,6 @@
 //! TLS for clients and between members, tested with etcdctl and generated certificates.
+//!
+//! xtask: slow, guard
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -10,7 +10,8 @@ use crate::process::{
     workspace,
 };
 use crate::test::Selection;
-use crate::{demo, layers, new_items, pinned, setup, tiers, web_view};
+use crate::tiers::Marks;
+use crate::{demo, layers, new_items, pinned, setup, web_view};
 
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
@@ -56,7 +57,7 @@ pub fn run_all() -> Result<(), Failure> {
     setup::ensure(setup::TESTS)?;
     check_sources()?;
 
-    let tests = Selection::prepare(tiers::runs_in_ci)?;
+    let tests = Selection::prepare(Marks::runs_in_ci)?;
     let (report, documented) = std::thread::scope(|scope| {
         let documentation = scope.spawn(documentation);
         (

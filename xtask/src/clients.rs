@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::process::{Failure, cache, create_dir, on_path, output, run, step, workspace, write};
-use crate::tiers;
 
 /// Programs and their packages. `tests/kubernetes/clients/go/go.mod` has the versions.
 const GO_PROGRAMS: [(&str, &str); 13] = [
@@ -37,7 +36,7 @@ const GO_PROGRAMS: [(&str, &str); 13] = [
         "github.com/kubernetes-csi/external-resizer/v2/cmd/csi-resizer",
     ),
 ];
-/// The programs of [`tiers::CERTIFICATES`] and [`tiers::IDENTITIES`]. CI builds only these.
+/// The programs that compare certificates and identities with Go. CI builds only these.
 const GO_COMPARISONS: [(&str, &str); 2] = [
     ("certificates", "./certificates"),
     ("identities", "./identities"),
@@ -82,19 +81,9 @@ const JAVASCRIPT_CLIENT_VERSION: &str = "1.4.0";
 
 pub struct Clients {
     home: PathBuf,
-    /// Modules of tests, with the toolchain that they miss.
-    missing: Vec<(&'static str, &'static str)>,
 }
 
 impl Clients {
-    pub fn missing_toolchain(&self, title: &str) -> Option<&'static str> {
-        let module = title.strip_prefix(tiers::CLIENTS)?.split("::").next()?;
-        self.missing
-            .iter()
-            .find(|(missing, _)| *missing == module)
-            .map(|(_, toolchain)| *toolchain)
-    }
-
     pub fn variable(&self) -> (&'static str, PathBuf) {
         ("KONTIKI_CLIENTS", self.home.clone())
     }
@@ -102,15 +91,13 @@ impl Clients {
 
 /// Builds the clients whose toolchain is installed.
 pub fn prepare() -> Result<Clients, Failure> {
-    let mut clients = prepare_comparisons()?;
+    let clients = prepare_comparisons()?;
 
     if on_path("go").is_some() {
         build_go(&clients.home)?;
     }
     if on_path("npm").is_some() {
         install_javascript(&clients.home)?;
-    } else {
-        clients.missing.push(("javascript", "Node.js"));
     }
     Ok(clients)
 }
@@ -120,16 +107,13 @@ pub fn prepare_comparisons() -> Result<Clients, Failure> {
     let home = cache().join("suites/clients");
     create_dir(&home)?;
 
-    let mut missing = Vec::new();
     if on_path("go").is_some() {
         step("building the comparisons of certificates with Go");
         for (name, package) in GO_COMPARISONS {
             build_program(&workspace().join(GO_MODULE), package, &home.join(name))?;
         }
-    } else {
-        missing.push(("go", "Go"));
     }
-    Ok(Clients { home, missing })
+    Ok(Clients { home })
 }
 
 fn build_go(home: &Path) -> Result<(), Failure> {

@@ -219,6 +219,7 @@ mod tests {
         assert!(fill("{ODD}").ends_with("cannot evaluate `f(1)`"));
     }
 
+    // xtask: needs git
     #[test]
     fn the_page_is_current() {
         let generated = page().unwrap_or_else(|failure| panic!("{failure}"));

@@ -159,6 +159,7 @@ fn fnv(mut hash: u64, bytes: &[u8]) -> u64 {
     hash
 }
 
+// xtask: needs git
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

@@ -4,7 +4,7 @@
 //! one by one would compile most dependencies several times.
 
 mod names;
-mod targets;
+pub mod targets;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

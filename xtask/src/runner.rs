@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::process::{Failure, output};
 use crate::programs::Program;
-use crate::tiers;
+use crate::tiers::{Mark, Markers, Marks};
 use report::Outcome;
 
 const END_TO_END: &str = "e2e";
@@ -31,11 +31,19 @@ pub struct Test {
     name: String,
     /// `PACKAGE/PROGRAM module::test`
     pub title: String,
+    pub marks: Marks,
+}
+
+impl Test {
+    /// Slow end-to-end tests count too: they rely on a network namespace of their own.
+    pub fn needs_root(&self) -> bool {
+        self.marks.has(Mark::Root) || (self.program.name == END_TO_END && !self.marks.is_quick())
+    }
 }
 
 /// Asks the programs for their tests. The end-to-end tests come first, so that the many short ones
 /// fill the gaps at the end.
-pub fn list(mut programs: Vec<Program>) -> Result<Vec<Test>, Failure> {
+pub fn list(mut programs: Vec<Program>, markers: &Markers) -> Result<Vec<Test>, Failure> {
     programs.sort_by_key(|program| program.name != END_TO_END);
 
     let mut tests = Vec::new();
@@ -53,6 +61,7 @@ pub fn list(mut programs: Vec<Program>) -> Result<Vec<Test>, Failure> {
             tests.push(Test {
                 program: program.clone(),
                 name: name.to_owned(),
+                marks: markers.of(&title),
                 title,
             });
         }
@@ -62,9 +71,8 @@ pub fn list(mut programs: Vec<Program>) -> Result<Vec<Test>, Failure> {
 
 /// Runs tests that are in the order of [`list`].
 pub fn run(tests: &[Test], variables: &Variables) -> Vec<Outcome> {
-    let (alone, together): (Vec<&Test>, Vec<&Test>) = tests
-        .iter()
-        .partition(|test| tiers::runs_alone(&test.title));
+    let (alone, together): (Vec<&Test>, Vec<&Test>) =
+        tests.iter().partition(|test| test.marks.has(Mark::Alone));
     let batches = together
         .chunk_by(|one, other| Arc::ptr_eq(&one.program, &other.program))
         .flat_map(|tests| {

@@ -8,6 +8,7 @@ use crate::process::{Failure, on_path, step};
 use crate::runner::report::Report;
 use crate::runner::{self, Test};
 use crate::setup::test_tools::Missing;
+use crate::tiers::{Mark, Markers, Marks, Supply};
 use crate::verdict::Verdict;
 use crate::{aarch64, dist, etcd, pinned, programs, rootfs, setup, tiers, vm, web_view};
 
@@ -15,7 +16,6 @@ use crate::{aarch64, dist, etcd, pinned, programs, rootfs, setup, tiers, vm, web
 pub struct Selection {
     tests: Vec<Test>,
     variables: Vec<(&'static str, PathBuf)>,
-    clients: Option<Clients>,
 }
 
 /// `cargo xtask test [--all] [FILTER…]`
@@ -32,7 +32,7 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
 
     let report = match (filters.is_empty(), is_all) {
         (true, true) => Everything::prepare()?.run(),
-        (true, false) => Selection::prepare(tiers::is_quick)?.run(),
+        (true, false) => Selection::prepare(Marks::is_quick)?.run(),
         (false, _) => Selection::matching(&filters)?.run(),
     };
     report.close()
@@ -50,7 +50,7 @@ impl Everything {
         let third_party = Check::new("clients", passed::PROGRAM);
         // The clients are prepared in any case, because other tests use their kubectl.
         Ok(Self {
-            selection: Selection::prepare(|title| !tiers::is_on_request(title))?,
+            selection: Selection::prepare(|marks| !marks.has(Mark::OnRequest))?,
             third_party,
         })
     }
@@ -63,12 +63,12 @@ impl Everything {
         let is_left_out = third_party.has_passed();
         selection
             .tests
-            .retain(|test| !(is_left_out && tiers::has_third_party_client(&test.title)));
+            .retain(|test| !(is_left_out && test.marks.has_third_party_client()));
 
         let mut report = selection.run();
         if is_left_out {
             report.run("third-party clients", || Ok(Verdict::Unchanged));
-        } else if report.have_passed(tiers::has_third_party_client) {
+        } else if report.have_passed(Marks::has_third_party_client) {
             third_party
                 .remember()
                 .unwrap_or_else(|failure| eprintln!("xtask: warning: {failure}"));
@@ -90,9 +90,10 @@ impl Everything {
 fn build() -> Result<Vec<Test>, Failure> {
     setup::ensure_tests()?;
     step("building the tests");
-    let tests = runner::list(programs::build()?)?;
+    let markers = Markers::of_workspace()?;
+    let tests = runner::list(programs::build()?, &markers)?;
 
-    tiers::check(&titles(&tests))?;
+    markers.check(&titles(&tests))?;
     programs::check_filters_find(&titles(&tests))?;
     Ok(tests)
 }
@@ -106,16 +107,17 @@ impl Selection {
     pub fn matching(filters: &[&str]) -> Result<Self, Failure> {
         setup::ensure_tests()?;
         step("building the tests that can match");
-        let mut tests = runner::list(programs::build_matching(filters)?)?;
+        let markers = Markers::of_workspace()?;
+        let mut tests = runner::list(programs::build_matching(filters)?, &markers)?;
 
         tests.retain(|test| filters.iter().any(|filter| test.title.contains(filter)));
         Self::of(tests)
     }
 
-    /// Builds all tests, and selects by title.
-    pub fn prepare(is_wanted: impl Fn(&str) -> bool) -> Result<Self, Failure> {
+    /// Builds all tests, and selects by marks.
+    pub fn prepare(is_wanted: impl Fn(&Marks) -> bool) -> Result<Self, Failure> {
         let mut tests = build()?;
-        tests.retain(|test| is_wanted(&test.title));
+        tests.retain(|test| is_wanted(&test.marks));
         Self::of(tests)
     }
 
@@ -124,52 +126,52 @@ impl Selection {
             return Err(Failure::new("no test matches"));
         }
 
-        let has = |pattern: &str| tests.iter().any(|test| test.title.starts_with(pattern));
+        let has = |supply| tests.iter().any(|test| test.marks.uses(supply));
         let mut variables = Vec::new();
-        if has(tiers::ETCD_CLIENT) {
+        if has(Supply::EtcdClient) {
             variables.extend(clients::packaged::etcd_client()?);
         }
-        if has(tiers::PYTHON) {
+        if has(Supply::PythonClients) {
             variables.push(clients::packaged::python()?);
         }
-        if has(tiers::BROWSER) {
+        if has(Supply::Browser) {
             variables.push(web_view::browser()?);
         }
-        if has(tiers::CURRENT_ETCD) {
+        if has(Supply::CurrentEtcd) {
             variables.extend(etcd::variable()?);
         }
-        if has(tiers::JAVA) {
+        if has(Supply::JavaClients) {
             variables.push(clients::java::build()?);
         }
-        if has(tiers::ETCD_GO_SAMPLE) && on_path("go").is_some() {
+        if has(Supply::EtcdGoSample) && on_path("go").is_some() {
             variables.push(clients::etcd_go::sample()?);
         }
-        if has(tiers::ETCD_GO) && on_path("go").is_some() {
+        if has(Supply::EtcdGoAll) && on_path("go").is_some() {
             variables.push(clients::etcd_go::all()?);
         }
-        if has(tiers::GO_EXAMPLE) && on_path("go").is_some() {
+        if has(Supply::GoExample) && on_path("go").is_some() {
             variables.push(clients::examples::build_go()?);
         }
-        if has(tiers::PORCUPINE) && on_path("go").is_some() {
+        if has(Supply::Porcupine) && on_path("go").is_some() {
             variables.push(clients::examples::build_porcupine()?);
         }
-        if has(tiers::RUST_EXAMPLE) {
+        if has(Supply::RustExample) {
             variables.push(clients::examples::build_rust()?);
         }
-        if has(tiers::PATRONI) {
+        if has(Supply::Patroni) {
             variables.extend(clients::packaged::patroni()?);
         }
-        if has(tiers::KUBELET) {
+        if has(Supply::Kubelet) {
             setup::ensure(setup::CONTAINERD)?;
             variables.push((
                 "KONTIKI_KUBELET",
                 pinned::from_conda_forge(pinned::KUBELET, "kubelet")?,
             ));
         }
-        if has(tiers::NEIGHBOURS) && setup::is_root() {
+        if has(Supply::Neighbours) && setup::is_root() {
             variables.push(("KONTIKI_NEIGHBOURS", rootfs::neighbours()?));
         }
-        if has(tiers::RESTIC) {
+        if has(Supply::Restic) {
             variables.extend([
                 (
                     "KONTIKI_RESTIC",
@@ -181,26 +183,22 @@ impl Selection {
                 ),
             ]);
         }
-        if has(tiers::IDENTITIES) && on_path("go").is_some() {
+        if has(Supply::KubeApiserver) && on_path("go").is_some() {
             variables.push((
                 "KONTIKI_KUBERNETES",
                 pinned::from_conda_forge(pinned::KUBERNETES_SERVER, "kube-apiserver")?,
             ));
         }
 
-        let clients = if titles(&tests).into_iter().any(tiers::needs_all_clients) {
+        let clients = if tests.iter().any(|test| test.marks.needs_all_clients()) {
             Some(clients::prepare()?)
-        } else if has(tiers::CLIENTS) {
+        } else if has(Supply::KubernetesClients) {
             Some(clients::prepare_comparisons()?)
         } else {
             None
         };
         variables.extend(clients.as_ref().map(Clients::variable));
-        Ok(Self {
-            tests,
-            variables,
-            clients,
-        })
+        Ok(Self { tests, variables })
     }
 
     /// Adds an environment variable for the tests.
@@ -225,26 +223,12 @@ impl Selection {
     }
 
     pub fn run(mut self) -> Report {
-        let mut report = Report::default();
+        let mut report = Report::of(&self.tests);
         let tools = Missing::here();
         self.tests.retain(|test| {
-            let missing = self
-                .clients
-                .as_ref()
-                .and_then(|clients| clients.missing_toolchain(&test.title));
-            let missing = missing
-                .or((tiers::needs_go(&test.title) && on_path("go").is_none()).then_some("Go"));
-            let needs_root = tiers::needs_root(&test.title);
-            let lacks_root = needs_root && !setup::is_root();
-            let reason = match missing {
-                _ if lacks_root => "it needs root".to_owned(),
-                Some(toolchain) => format!("{toolchain} is not installed"),
-                None => match tools.reason_to_skip(&test.title, needs_root) {
-                    Some(reason) => reason,
-                    None => return true,
-                },
+            let Some(reason) = reason_to_skip(test, &tools) else {
+                return true;
             };
-
             report.run(&test.title, || Ok(Verdict::Skipped(reason)));
             false
         });
@@ -252,5 +236,19 @@ impl Selection {
         step(&format!("running {} tests", self.tests.len()));
         report.extend(runner::run(&self.tests, &self.variables));
         report
+    }
+}
+
+fn reason_to_skip(test: &Test, tools: &Missing) -> Option<String> {
+    let lacks = |mark, program| test.marks.has(mark) && on_path(program).is_none();
+
+    if test.needs_root() && !setup::is_root() {
+        Some("it needs root".to_owned())
+    } else if lacks(Mark::Go, "go") {
+        Some("Go is not installed".to_owned())
+    } else if lacks(Mark::Node, "npm") {
+        Some("Node.js is not installed".to_owned())
+    } else {
+        tools.reason_to_skip(&test.marks, test.needs_root())
     }
 }

@@ -148,6 +148,7 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
+// xtask: needs e2fsprogs
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,6 +4,8 @@
 //! Each object replaces its namesake in a cluster with an ordinary object of every kind. The first
 //! writes of each plan are carried out, so that a Deployment's template also reaches its
 //! ReplicaSet, its pods and the scheduler.
+//!
+//! xtask: slow
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,7 @@
 //! The admission chain as a whole: how plugins, policies and webhooks work together, and what they
 //! see.
+//!
+//! xtask: slow, guard
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};

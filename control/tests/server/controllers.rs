@@ -1,5 +1,7 @@
 //! End-to-end tests of the controllers and the scheduler, with a real etcd, the real API server and
 //! fake nodes.
+//!
+//! xtask: slow
 
 mod devices;
 mod fake_node;
@@ -497,6 +499,7 @@ async fn an_important_pod_takes_the_place_of_another() {
     );
 }
 
+// xtask: alone
 #[tokio::test]
 async fn a_pending_pod_is_bound_without_delay() {
     let cluster = TestCluster::start(|_| {}).await;

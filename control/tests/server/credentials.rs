@@ -1,5 +1,7 @@
 //! Rights and credentials that controllers give: rules of aggregated roles, client certificates and
 //! tokens of Secrets, each used by kubectl. And tokens of an OpenID Connect provider.
+//!
+//! xtask: slow, guard
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use base64::Engine as _;

@@ -1,5 +1,7 @@
 //! Custom resources with kubectl, a real etcd and the API server: from the definition to the
 //! removal of the last object.
+//!
+//! xtask: slow
 
 use crate::support::Cluster;
 

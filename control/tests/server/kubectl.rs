@@ -1,5 +1,7 @@
 //! Runs every installed version of kubectl against the API server and a real etcd. None may report
 //! an error or a warning.
+//!
+//! xtask: slow
 
 use std::collections::BTreeSet;
 

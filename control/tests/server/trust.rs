@@ -1,6 +1,8 @@
 //! Authentication and authorization of a real API server over TLS: stolen node certificates, tokens
 //! of deleted accounts, and access reviews. Two servers share a store, and one of them receives its
 //! responses late, so that no decision may depend on an up-to-date cache.
+//!
+//! xtask: slow, guard
 
 use std::path::Path;
 

@@ -1,4 +1,6 @@
 //! Webhooks and admission policies of a real API server, with a webhook server that speaks TLS.
+//!
+//! xtask: slow, guard
 
 use std::sync::atomic::Ordering;
 

@@ -172,6 +172,7 @@ impl Additions {
     }
 }
 
+// xtask: root
 #[cfg(test)]
 mod tests {
     use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};

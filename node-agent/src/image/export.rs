@@ -254,6 +254,7 @@ pub(super) fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
         .collect()
 }
 
+// xtask: root, needs busybox-static
 #[cfg(test)]
 mod tests {
     use std::process::Command;

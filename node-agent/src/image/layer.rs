@@ -8,6 +8,8 @@
 //!
 //! Layers do not depend on each other. They are unpacked in parallel, shared by digest, and stacked
 //! when mounted. [`parents`] adds what a layer leaves to those below it.
+//!
+//! xtask: root
 
 #![allow(clippy::disallowed_methods, reason = "edge: stores images on disk")]
 

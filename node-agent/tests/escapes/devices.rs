@@ -30,6 +30,7 @@ fn device_nodes_created_in_a_container_cannot_be_opened() {
 
 /// Repeats the test above without the hierarchies that offer device rules. A machine with only
 /// cgroup v2 cannot be without rules, since eBPF always offers them.
+// xtask: cgroup-v1
 #[test]
 fn device_nodes_cannot_be_opened_without_device_rules_either() {
     if is_unified() {

@@ -146,6 +146,7 @@ fn dangerous_system_calls_are_refused() {
     });
 }
 
+// xtask: left-to-vm
 #[test]
 fn programs_of_32_bits_have_the_same_rules() {
     from_both_pods(|mut pods| async move {

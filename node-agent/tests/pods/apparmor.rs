@@ -1,4 +1,6 @@
 //! AppArmor profiles, as the kernel enforces them.
+//!
+//! xtask: left-to-vm
 
 use std::path::Path;
 use std::process::Command;

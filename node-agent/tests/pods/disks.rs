@@ -2,6 +2,8 @@
 //!
 //! Sessions and disks belong to the whole machine, so these run only in the virtual one, which also
 //! ends `iscsid` and the targets.
+//!
+//! xtask: left-to-vm
 
 use std::fs;
 use std::process::Command;

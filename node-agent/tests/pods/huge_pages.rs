@@ -5,6 +5,7 @@ use serde_json::json;
 use crate::run;
 use crate::support::{on_a_node, skip, wait_until};
 
+// xtask: left-to-vm
 #[test]
 fn a_container_gets_the_huge_pages_that_it_asks_for_and_no_more() {
     let free = std::fs::read_to_string("/sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages");

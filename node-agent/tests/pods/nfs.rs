@@ -129,6 +129,7 @@ async fn remove(run: &Run) {
     );
 }
 
+// xtask: left-to-vm
 #[test]
 fn shares_are_mounted_as_asked_and_keep_their_files_when_the_pod_goes() {
     with_own_network(|| {

@@ -1,4 +1,6 @@
 //! The hard limit of local volumes, on an ext4 with project quotas in a file.
+//!
+//! xtask: left-to-vm, needs e2fsprogs
 
 use std::fs;
 use std::path::{Path, PathBuf};

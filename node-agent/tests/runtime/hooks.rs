@@ -1,6 +1,8 @@
 //! Generated OCI hooks see and leave behind the same under the built-in runtime as under runc.
 //!
 //! `KONTIKI_SEED=N` runs the cases from seed `N` on.
+//!
+//! xtask: needs runc
 
 use std::path::{Path, PathBuf};
 

@@ -20,6 +20,7 @@ fn has_controller(node: &Node, name: &str) -> bool {
     !is_missing
 }
 
+// xtask: left-to-vm
 #[test]
 fn a_complete_machine_has_no_cgroup_warnings() {
     on_a_node(|node| async move {
@@ -51,6 +52,7 @@ fn control(node: &Node, pod_uid: &str, id: &str, v2: &str, v1: (&str, &str)) -> 
     content.trim_end().to_owned()
 }
 
+// xtask: left-to-vm
 #[test]
 fn a_complete_machine_gives_no_swap_to_a_container_without_limits() {
     on_a_node(|node| async move {
@@ -258,6 +260,7 @@ fn an_oom_kill_is_reported() {
 /// Allocates 100 MB at once.
 const GREEDY: &[&str] = &["dd", "if=/dev/zero", "of=/dev/null", "bs=100M", "count=1"];
 
+// xtask: left-to-vm
 #[test]
 fn an_oom_kill_ends_the_whole_container() {
     on_a_node(|mut node| async move {

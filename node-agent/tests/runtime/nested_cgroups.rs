@@ -1,5 +1,7 @@
 //! cgroup v2's rule of no internal processes: for an agent in a container, and for containers with
 //! child cgroups.
+//!
+//! xtask: left-to-vm
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;

@@ -275,6 +275,7 @@ fn a_handshake_with_a_dead_endpoint_moves_on_but_an_open_connection_stays() {
     });
 }
 
+// xtask: slow, alone
 #[test]
 fn one_change_among_thousands_of_services_is_fast() {
     Cluster::run(|mut cluster| {
@@ -304,6 +305,7 @@ fn one_change_among_thousands_of_services_is_fast() {
     });
 }
 
+// xtask: left-to-vm
 #[test]
 fn sctp_associations_reach_the_endpoint() {
     use rustix::net::sockopt::{Timeout, set_socket_timeout};

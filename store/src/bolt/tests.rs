@@ -1,5 +1,7 @@
 //! Written files are valid for bbolt and read back unchanged, and damaged files never cause a
 //! panic.
+//!
+//! xtask: slow, guard
 
 use std::collections::{BTreeMap, BTreeSet};
 

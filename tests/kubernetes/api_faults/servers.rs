@@ -1,4 +1,6 @@
 //! Three real servers, which reach their store members without gRPC, lose connections, packets and leaders.
+//!
+//! xtask: slow, needs nftables
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -1,6 +1,10 @@
 //! Three API servers in this process share a store, each through a [`Link`] that fails.
 //!
 //! The store is Kontiki's, or the pinned etcd, which reports progress too early on a resumed watch.
+//!
+//! It runs alone, because a starved round does not finish its paged lists between its faults.
+//!
+//! xtask: slow, guard, alone
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -1,5 +1,7 @@
 //! Generated certificates and signing requests mean the same here as to Go and to Kubernetes. CI
 //! runs one round; `cargo xtask identity-test` runs more.
+//!
+//! xtask: guard, uses go-comparisons kube-apiserver
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};

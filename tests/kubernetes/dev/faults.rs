@@ -1,4 +1,6 @@
 //! What users' pods and `kontiki status` see of the faults of `kontiki dev`, and of `heal`.
+//!
+//! xtask: needs nftables
 
 use std::time::{Duration, Instant};
 

@@ -213,6 +213,7 @@ fn a_failed_start_names_its_cause() {
     assert_eq!(temporary_clusters(&desk), 0);
 }
 
+// xtask: guard
 #[test]
 fn under_sudo_the_files_are_the_callers_and_a_hangup_removes_them() {
     let desk = Desk::new();

@@ -1,4 +1,6 @@
 //! Clusters of an ordinary user, with and without subordinate ids.
+//!
+//! xtask: needs slirp4netns uidmap
 
 use std::io::Write as _;
 use std::net::TcpListener;

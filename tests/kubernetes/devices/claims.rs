@@ -139,6 +139,7 @@ fn a_shared_claim_is_prepared_for_its_first_pod_and_unprepared_before_its_last_o
     assert!(driver.calls().contains("unprepare shared"));
 }
 
+// xtask: guard
 #[test]
 fn claims_outlast_the_agent_and_the_machine() {
     let node = Node::start();

@@ -1,4 +1,6 @@
 //! The allocation of devices across a change of leader, on three servers and nodes without agents.
+//!
+//! xtask: guard
 
 use std::collections::BTreeMap;
 use std::process::Command;

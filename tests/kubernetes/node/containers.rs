@@ -1,4 +1,6 @@
 //! What containers see and may do, under each runtime.
+//!
+//! xtask: needs crun runc
 
 use serde_json::{Value, json};
 

@@ -1,6 +1,8 @@
 //! An exported image goes to a real registry with skopeo, and comes back through a mirror once it
 //! is signed. Another one needs a pull secret, and is removed when the disk fills up. A third needs
 //! all that the registries file offers. A fourth is built by buildah.
+//!
+//! xtask: guard, needs buildah openssl skopeo
 
 use std::path::Path;
 

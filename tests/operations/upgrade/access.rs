@@ -1,4 +1,6 @@
 //! Who may replace a machine's program.
+//!
+//! xtask: guard
 
 use super::{Site, assert_says, command, programs, refusal};
 use crate::support::dev::TIMEOUT;

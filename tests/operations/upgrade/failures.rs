@@ -11,6 +11,7 @@ use crate::support::{KONTIKI, wait_for};
 const MACHINE_OFFSET: usize = 18;
 const S390: u8 = 22;
 
+// xtask: guard
 #[test]
 fn an_unfit_package_and_a_dry_run_change_nothing() {
     let site = Site::boot(["first"]);
@@ -57,6 +58,7 @@ fn an_unfit_package_and_a_dry_run_change_nothing() {
     assert!(!first.succeed("kontiki backup list").contains("manual"));
 }
 
+// xtask: guard
 #[test]
 fn a_machine_returns_to_the_old_program_by_itself() {
     let site = Site::boot(["first"]);

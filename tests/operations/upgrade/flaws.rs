@@ -82,6 +82,7 @@ fn a_release_fails_whose_shim_hangs() {
     assert_fails_its_trial("shim hangs", "", "the container runtime has failed");
 }
 
+// xtask: guard
 #[test]
 fn a_release_fails_whose_data_plane_dies() {
     assert_fails_its_trial("data-plane dies", "", "the data plane has failed");

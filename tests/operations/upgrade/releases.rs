@@ -2,6 +2,11 @@
 //!
 //! `cargo xtask upgrade-test` sets `KONTIKI_PREVIOUS` to the program of a release. Without it, the
 //! machines start with this tree's program too.
+//!
+//! It runs alone: a machine whose restart takes over 12 s becomes NotReady, and requests then
+//! rightly fail.
+//!
+//! xtask: alone
 
 use std::path::PathBuf;
 

@@ -34,6 +34,7 @@ fn pack_release(dir: &Path) -> PathBuf {
     tarball
 }
 
+// xtask: guard
 #[test]
 fn an_interrupted_upgrade_resumes_and_restarts_no_pod() {
     let site = Site::boot(["first"]);

@@ -1,4 +1,6 @@
 //! The overview names a bottleneck that is planted, and admits one that it cannot see.
+//!
+//! xtask: alone
 
 use std::process::Command;
 

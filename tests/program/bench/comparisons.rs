@@ -13,6 +13,7 @@ fn three_runs(cluster: &StoreCluster, delays_ms: &[u64], flags: &str) -> Run {
     run(&format!("put:1 --duration=900ms --endpoints={url} {flags}"))
 }
 
+// xtask: alone
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_server_gets_each_verdict() {
     let cluster = StoreCluster::start(1).await;
@@ -48,6 +49,7 @@ async fn a_second_server_gets_each_verdict() {
         .assert_shown("too few pairs to tell");
 }
 
+// xtask: alone
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_baseline_gets_each_verdict() {
     let cluster = StoreCluster::start(1).await;
@@ -110,6 +112,7 @@ async fn a_percentile_from_too_few_samples_is_marked() {
     run.assert_shown(", from too few samples");
 }
 
+// xtask: alone
 #[test]
 fn every_benchmark_says_that_the_machine_was_busy() {
     let log = tempfile::NamedTempFile::new().unwrap();

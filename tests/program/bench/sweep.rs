@@ -1,4 +1,6 @@
 //! The sweep finds a limit that is planted, and says when it has found none.
+//!
+//! xtask: alone
 
 use rustix::process::Signal;
 

@@ -96,6 +96,7 @@ async fn a_failover_is_measured_through_all_members_beside_other_writers() {
     assert_eq!(keys(&cluster), "other");
 }
 
+// xtask: guard
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_never_recovers_fails_and_has_no_leader() {
     let kill_two = "if [ $KONTIKI_LEADER = m2 ]; then kill -9 $m2 $m0; else kill -9 $m0 $m1; fi";
@@ -185,6 +186,7 @@ async fn a_command_that_fails_is_named_with_its_output() {
     assert_eq!(run.list("commands").len(), 2);
 }
 
+// xtask: alone
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiet_run_says_that_it_saw_no_fault_and_too_few_samples() {
     let (_cluster, run) = run_on(1, &["--duration=2s", "--fault=true", "--heal=true"]).await;
@@ -283,6 +285,7 @@ async fn a_store_that_forgets_its_data_has_lost_writes() {
     assert_ne!(run.results["verdict"], "linearizable");
 }
 
+// xtask: alone
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_delay_shows_in_the_latency_of_its_member_and_its_phase() {
     let commands = ["--fault=touch delay-Put", "--heal=rm delay-Put"];

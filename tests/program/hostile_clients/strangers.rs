@@ -3,6 +3,8 @@
 //!
 //! Each round has a seed, which `KONTIKI_SEED` makes the first one. With `KONTIKI_MINUTES`,
 //! rounds are longer and go on for that time; `cargo xtask flood` sets it.
+//!
+//! xtask: guard, needs curl
 
 mod attacks;
 mod cluster;

@@ -118,6 +118,7 @@ fn resets_leave_writes_of_unknown_outcome() {
     assert!(unknown["value"].as_f64() > Some(0.0), "{unknown}");
 }
 
+// xtask: guard
 #[test]
 fn only_a_power_loss_shows_that_a_store_does_not_sync() {
     let careless = Wrapper::new("", "--unsafe-no-fsync");

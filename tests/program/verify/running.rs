@@ -143,6 +143,7 @@ async fn a_signal_behind_a_closed_pipe_still_heals_and_cleans_up() {
     assert_eq!(keys(&store), [""; 0]);
 }
 
+// xtask: alone
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fault_that_does_nothing_is_named() {
     let store = start(1).await;

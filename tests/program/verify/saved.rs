@@ -98,6 +98,7 @@ fn a_bad_file_is_named_with_its_flaw() {
 }
 
 /// A program that wrote version 1 has recorded them. The store's is cut short after its violation.
+// xtask: guard
 #[test]
 fn histories_of_version_1_keep_their_verdicts() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/program/verify/version-1");

@@ -1,4 +1,6 @@
 //! A member on a small disk catches up by a snapshot.
+//!
+//! xtask: slow, guard
 
 use std::fs::DirEntry;
 

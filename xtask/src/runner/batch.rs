@@ -177,13 +177,14 @@ mod tests {
             is_test: true,
         });
         let tests = [
-            "tiers::tests::a_pattern_without_a_test_is_named",
+            "tiers::tests::a_misspelt_mark_is_refused",
             "vm::kernel::tests::no_such_test",
         ]
         .map(|name| Test {
             program: program.clone(),
             name: name.to_owned(),
             title: name.to_owned(),
+            marks: crate::tiers::Marks::default(),
         });
         let outcomes = run(&[&tests[0], &tests[1]], &[], TIMEOUT);
 
@@ -218,6 +219,7 @@ mod tests {
             program: Arc::new(program),
             name: "a".to_owned(),
             title: "a".to_owned(),
+            marks: crate::tiers::Marks::default(),
         };
         let outcomes = run(&[&test], &[], Duration::from_millis(100));
         fs::remove_file(script).unwrap();

@@ -2,10 +2,13 @@
 //! counts.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use super::Test;
 use crate::process::{Failure, is_ci};
+use crate::tiers::{Mark, Marks};
 use crate::verdict::Verdict;
 use crate::{passed, tiers};
 
@@ -50,11 +53,26 @@ fn panic_in(output: &str) -> String {
 }
 
 #[derive(Default)]
-pub struct Report(Vec<Outcome>);
+pub struct Report {
+    outcomes: Vec<Outcome>,
+    /// The marks of the tests, by title. A check that counts as a test has none.
+    marks: BTreeMap<String, Marks>,
+}
 
 impl Report {
+    /// An empty report that knows the marks of these tests.
+    pub fn of(tests: &[Test]) -> Self {
+        let marks = tests
+            .iter()
+            .map(|test| (test.title.clone(), test.marks.clone()));
+        Self {
+            outcomes: Vec::new(),
+            marks: marks.collect(),
+        }
+    }
+
     pub fn extend(&mut self, outcomes: Vec<Outcome>) {
-        self.0.extend(outcomes);
+        self.outcomes.extend(outcomes);
     }
 
     /// Runs a check that counts as one test.
@@ -67,14 +85,14 @@ impl Report {
             time: start.elapsed(),
         };
         outcome.print();
-        self.0.push(outcome);
+        self.outcomes.push(outcome);
     }
 
-    /// Whether all tests with such titles have run and passed.
-    pub fn have_passed(&self, is_meant: impl Fn(&str) -> bool) -> bool {
-        self.0
+    /// Whether all tests with such marks have run and passed.
+    pub fn have_passed(&self, is_meant: impl Fn(&Marks) -> bool) -> bool {
+        self.outcomes
             .iter()
-            .filter(|outcome| is_meant(&outcome.title))
+            .filter(|outcome| self.marks.get(&outcome.title).is_some_and(&is_meant))
             .all(|outcome| outcome.verdict == Verdict::Passed)
     }
 
@@ -91,32 +109,33 @@ impl Report {
 
     /// The text, and the number of failures.
     fn summary(mut self, is_ci: bool) -> (String, usize) {
-        self.0.sort_by_key(|outcome| Reverse(outcome.time));
+        self.outcomes.sort_by_key(|outcome| Reverse(outcome.time));
         let mut text = "The slowest tests:\n".to_owned();
-        for Outcome { title, time, .. } in self.0.iter().take(SLOWEST_SHOWN) {
+        for Outcome { title, time, .. } in self.outcomes.iter().take(SLOWEST_SHOWN) {
             text += &format!("    {:5.1} s {title}\n", time.as_secs_f64());
         }
 
         // No single kernel runs every test of the node agent. Those that name the virtual machine
         // cannot skip there.
         let vm = self
-            .0
+            .outcomes
             .iter()
             .find(|outcome| outcome.title == tiers::VM_TEST);
         let vm_has_passed =
             vm.is_some_and(|vm| matches!(vm.verdict, Verdict::Passed | Verdict::Unchanged));
         let is_unified = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
         let may_skip = |title: &str, reason: &str| {
-            let runs_in_vm = vm_has_passed || tiers::is_left_to_vm(title);
+            let marks = self.marks.get(title).cloned().unwrap_or_default();
+            let runs_in_vm = vm_has_passed || marks.has(Mark::LeftToVm);
             !is_ci
                 || (runs_in_vm && reason.contains(tiers::VM_TEST))
-                || tiers::lacks_cgroup_v1(title, reason, is_unified)
+                || marks.lacks_cgroup_v1(reason, is_unified)
         };
 
         let mut left_out = Vec::new();
         let mut skipped = Vec::new();
         let mut failed = Vec::new();
-        for Outcome { title, verdict, .. } in &self.0 {
+        for Outcome { title, verdict, .. } in &self.outcomes {
             match verdict {
                 Verdict::Passed => {}
                 Verdict::Unchanged => left_out.push(title.as_str()),
@@ -141,7 +160,7 @@ impl Report {
             text += &format!("To run them, remove {}\n", records.display());
         }
 
-        let passed = self.0.len() - left_out.len() - skipped.len() - failed.len();
+        let passed = self.outcomes.len() - left_out.len() - skipped.len() - failed.len();
         let counts = format!(
             "{passed} passed, {} failed, {} skipped\n",
             failed.len(),
@@ -165,28 +184,26 @@ mod tests {
             verdict,
             time: Duration::ZERO,
         });
-        Report(outcomes.into())
-            .summary(is_ci)
-            .0
-            .lines()
-            .last()
-            .unwrap()
-            .to_owned()
+        let mut report = Report::default();
+        report.extend(outcomes.into());
+        report.summary(is_ci).0.lines().last().unwrap().to_owned()
     }
 
     #[test]
-    fn in_ci_a_listed_test_may_skip_only_for_what_the_virtual_machine_has() {
-        let failures = |title: &str, reason: &str| {
+    fn in_ci_a_marked_test_may_skip_only_for_what_the_virtual_machine_has() {
+        let failures = |list: &str, reason: &str| {
             let mut report = Report::default();
-            report.run(title, || Ok(Verdict::Skipped(reason.to_owned())));
+            report
+                .marks
+                .insert("a".to_owned(), Marks::parse(list).unwrap());
+            report.run("a", || Ok(Verdict::Skipped(reason.to_owned())));
             report.summary(true).1
         };
-        let listed = "node-agent/runtime services::sctp_a";
         let in_vm = "no SCTP; `cargo xtask vm-test` runs this test";
 
-        assert_eq!(failures(listed, in_vm), 0);
-        assert_eq!(failures(listed, "it needs root"), 1);
-        assert_eq!(failures("node-agent/runtime services::a", in_vm), 1);
+        assert_eq!(failures("left-to-vm", in_vm), 0);
+        assert_eq!(failures("left-to-vm", "it needs root"), 1);
+        assert_eq!(failures("root", in_vm), 1);
     }
 
     #[test]

@@ -1,128 +1,11 @@
-//! Says which tests need which of the distribution's packages, so that a machine without a package
-//! skips its tests by name.
+//! Says what this machine lacks of the distribution's packages, so that the tests whose
+//! [marks](crate::tiers) name one are skipped by name.
 //!
-//! The pinned programs are not listed: a test that asks the harness for a missing program skips
+//! The pinned programs have no marks: a test that asks the harness for a missing program skips
 //! itself.
 
 use super::{TEST_TOOLS, obstacle_to_pods, unmet, user_namespace_ban};
-
-const REGISTRY: &str = "e2e kubernetes::node::registry::";
-const ROOTLESS: &str = "e2e kubernetes::dev::rootless::";
-const AGENT: &[&str] = &[
-    "node-agent/escapes ",
-    "node-agent/images ",
-    "node-agent/pod_network ",
-    "node-agent/pods ",
-    "node-agent/runtime ",
-];
-
-/// Debian's name of a package, with the starts of the titles of its tests.
-const USERS: &[(&str, &[&str])] = &[
-    ("busybox-static", AGENT),
-    (
-        "busybox-static",
-        &[
-            "e2e compatibility::",
-            "e2e store::etcd_client_suite::",
-            "node-agent/kontiki_node_agent image::export::",
-            "node-agent/kontiki_node_agent runtime::cgroup::devices::",
-        ],
-    ),
-    ("buildah", &[REGISTRY]),
-    (
-        "containernetworking-plugins",
-        &[
-            "e2e kubernetes::network::",
-            "e2e kubernetes::stock_kubelet::",
-        ],
-    ),
-    ("crun", &["e2e kubernetes::node::containers::"]),
-    (
-        "curl",
-        &[
-            "e2e kubernetes::host_network::",
-            "e2e kubernetes::ingress::",
-            "e2e kubernetes::join::",
-            "e2e kubernetes::network::",
-            "e2e operations::nodes::",
-            "e2e program::hostile_clients::strangers::",
-        ],
-    ),
-    (
-        "e2fsprogs",
-        &[
-            "e2e operations::drill::",
-            "e2e program::bench::",
-            "e2e program::verify::",
-            "benches/load/kontiki_bench disk::",
-            "node-agent/pods quota::",
-        ],
-    ),
-    (
-        "git",
-        &[
-            "xtask/xtask limits::tests::the_page_",
-            "xtask/xtask passed::",
-        ],
-    ),
-    ("iproute2", AGENT),
-    (
-        "iproute2",
-        &[
-            "e2e compatibility::",
-            "e2e kubernetes::",
-            "e2e operations::",
-        ],
-    ),
-    ("iptables", &["e2e kubernetes::host_network::"]),
-    (
-        "nftables",
-        &[
-            "e2e kubernetes::api_faults::servers::",
-            "e2e kubernetes::dev::faults::",
-            "e2e kubernetes::host_network::",
-            "e2e kubernetes::network::",
-            "e2e operations::",
-            "node-agent/runtime ",
-        ],
-    ),
-    ("openssl", &[REGISTRY]),
-    (
-        "procps",
-        &[
-            "e2e kubernetes::dev::",
-            "e2e kubernetes::volumes::",
-            "node-agent/runtime ",
-        ],
-    ),
-    (
-        "python3",
-        &[
-            "control/controllers/kontiki_controllers stories::",
-            "e2e kubernetes::controllers::",
-        ],
-    ),
-    (
-        "redis-tools",
-        &["e2e examples::visits::", "e2e kubernetes::network::"],
-    ),
-    (
-        "runc",
-        &[
-            "e2e kubernetes::node::containers::",
-            "node-agent/runtime hooks::",
-        ],
-    ),
-    ("skopeo", &[REGISTRY]),
-    ("slirp4netns", &[ROOTLESS]),
-    ("uidmap", &[ROOTLESS]),
-];
-
-/// Tests that start `kontiki dev` with nodes, as whoever runs them.
-const IN_USER_NAMESPACES: &[&str] = &[
-    "e2e compatibility::routes::",
-    "e2e kubernetes::service_cidrs::",
-];
+use crate::tiers::{Mark, Marks};
 
 /// What this machine lacks.
 pub struct Missing {
@@ -143,41 +26,32 @@ impl Missing {
         }
     }
 
-    pub fn reason_to_skip(&self, title: &str, needs_root: bool) -> Option<String> {
-        let is_among = |patterns: &[&str]| patterns.iter().any(|start| title.starts_with(start));
-        if self.bans_user_namespaces && is_among(IN_USER_NAMESPACES) {
+    pub fn reason_to_skip(&self, marks: &Marks, needs_root: bool) -> Option<String> {
+        let needs_user_namespaces = marks.has(Mark::UserNamespaces);
+        if self.bans_user_namespaces && needs_user_namespaces {
             return Some("user namespaces are not allowed".to_owned());
         }
-        if self.obstacle_to_pods.is_some() && (needs_root || is_among(IN_USER_NAMESPACES)) {
+        if self.obstacle_to_pods.is_some() && (needs_root || needs_user_namespaces) {
             return self.obstacle_to_pods.clone();
         }
 
-        let mut missing = USERS
-            .iter()
-            .filter(|(package, _)| self.packages.contains(package));
-        let (package, _) = missing.find(|(_, patterns)| is_among(patterns))?;
+        let mut missing = self.packages.iter();
+        let package = missing.find(|package| marks.has(Mark::Package(package)))?;
         Some(format!("{package} is not installed"))
     }
 }
 
-/// Lists the starts of titles that this module names.
-pub fn patterns() -> impl Iterator<Item = &'static &'static str> {
-    let of_packages = USERS.iter().flat_map(|(_, patterns)| *patterns);
-    of_packages.chain(IN_USER_NAMESPACES)
+/// Debian's names of the packages that a test can need.
+pub fn packages() -> impl Iterator<Item = &'static str> {
+    TEST_TOOLS.iter().map(|need| need.package)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
-    #[test]
-    fn every_tool_names_its_tests() {
-        let installed = BTreeSet::from_iter(TEST_TOOLS.iter().map(|need| need.package));
-        let listed = BTreeSet::from_iter(USERS.iter().map(|(package, _)| *package));
-
-        assert_eq!(listed, installed);
+    fn marks(list: &str) -> Marks {
+        Marks::parse(list).unwrap()
     }
 
     #[test]
@@ -188,12 +62,9 @@ mod tests {
             obstacle_to_pods: None,
         };
 
-        let reason = missing.reason_to_skip("e2e kubernetes::node::registry::a", true);
+        let reason = missing.reason_to_skip(&marks("needs curl skopeo"), true);
         assert_eq!(reason.as_deref(), Some("skopeo is not installed"));
-        assert_eq!(
-            missing.reason_to_skip("e2e kubernetes::network::a", true),
-            None
-        );
+        assert_eq!(missing.reason_to_skip(&marks("needs curl"), true), None);
     }
 
     #[test]
@@ -204,8 +75,8 @@ mod tests {
             obstacle_to_pods: Some("overlayfs".to_owned()),
         };
 
-        let reason = missing.reason_to_skip("node-agent/pods a", true);
+        let reason = missing.reason_to_skip(&marks("root"), true);
         assert_eq!(reason.as_deref(), Some("overlayfs"));
-        assert_eq!(missing.reason_to_skip("e2e store::quota::a", false), None);
+        assert_eq!(missing.reason_to_skip(&marks("guard"), false), None);
     }
 }

@@ -1,3 +1,5 @@
+//! xtask: root
+
 use std::io::Read as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 

@@ -1,3 +1,5 @@
+//! xtask: root
+
 use std::os::unix::fs::symlink;
 
 use rustix::fs::{CWD, FileType, Mode};

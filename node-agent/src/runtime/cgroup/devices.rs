@@ -239,6 +239,7 @@ fn program(more: &[Device]) -> Vec<BpfInstruction> {
     program
 }
 
+// xtask: root, needs busybox-static
 #[cfg(test)]
 mod tests {
     use std::process::Command;

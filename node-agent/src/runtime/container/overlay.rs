@@ -274,6 +274,7 @@ fn in_private_mount_namespace<T: Send>(
     })
 }
 
+// xtask: root
 #[cfg(test)]
 mod tests {
     use std::fs;

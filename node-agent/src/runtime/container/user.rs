@@ -214,6 +214,7 @@ fn find_group(group: &str, wanted: &str) -> Result<u32, UserError> {
     }
 }
 
+// xtask: root
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -88,6 +88,7 @@ pub fn link(path: &Path, target: &Path) -> io::Result<()> {
     parent.rename(&new, name)
 }
 
+// xtask: root
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::{PermissionsExt as _, symlink};

@@ -1,5 +1,7 @@
 //! Alarms, quotas, automatic compaction, downgrades, corruption checks and rebuilds in a running
 //! cluster.
+//!
+//! xtask: slow, guard
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Membership changes under load: members join, leave, move, fail and are replaced.
+//!
+//! xtask: slow, guard
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,7 @@
 //! No client can make a strategy panic. Replaces every part of a complete object of each kind by
 //! junk of every JSON type, and calls all methods with the result.
+//!
+//! xtask: slow
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
