@@ -2,7 +2,7 @@
 //
 // The sources are parsed, not compiled, so this takes a second and needs only the standard library. Go's struct tags hold the
 // JSON names, the protobuf tags and the patch strategies; markers such as +listType hold what server-side apply needs. For the
-// next release, change `release`, run `cargo xtask schema-table` and read the diff.
+// next release, change `release`, run `cargo xtask generate schema-table` and read the diff.
 package main
 
 import (

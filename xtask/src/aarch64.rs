@@ -1,8 +1,8 @@
 //! Compiles for aarch64 on another machine.
 //!
-//! `cargo xtask aarch64` only checks the node agent, which has all the code that depends on the
-//! architecture: tables of system calls, the calls themselves, and their types. The other crates
-//! would take minutes, and a cross compiler for RocksDB.
+//! `cargo xtask suite aarch64` only checks the node agent, which has all the code that depends on
+//! the architecture: tables of system calls, the calls themselves, and their types. The other
+//! crates would take minutes, and a cross compiler for RocksDB.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,7 +20,7 @@ pub const TOOL_PREFIX: &str = "aarch64-linux-gnu-";
 pub const SYSROOT: &str = "/usr/aarch64-linux-gnu";
 const RUST_VERSION: &str = env!("CARGO_PKG_RUST_VERSION");
 
-/// `cargo xtask aarch64`
+/// `cargo xtask suite aarch64`
 pub fn command() -> Result<(), Failure> {
     let mut report = Report::default();
     report.run("aarch64", check);

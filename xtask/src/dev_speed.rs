@@ -1,4 +1,4 @@
-//! `cargo xtask dev-speed [PROGRAM]` measures how long a cluster for a test takes to start.
+//! `cargo xtask speed dev [PROGRAM]` measures how long a cluster for a test takes to start.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -17,7 +17,7 @@ const RUN_POD: &str = "\
 
 pub fn command(rest: &[String]) -> Result<(), Failure> {
     setup::ensure(setup::TESTS)?;
-    let program = programs::named_or_release(rest, "dev-speed")?;
+    let program = programs::named_or_release(rest, "speed dev")?;
 
     let scratch = target_dir()?.join("dev-speed");
     let _ = std::fs::remove_dir_all(&scratch);

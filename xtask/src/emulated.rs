@@ -1,5 +1,5 @@
-//! `cargo xtask aarch64-test`: installs the tarball for aarch64 on an emulated Debian 12, and runs
-//! the demonstration's Pod there.
+//! `cargo xtask suite aarch64-test`: installs the tarball for aarch64 on an emulated Debian 12, and
+//! runs the demonstration's Pod there.
 //!
 //! The guest's packages are unpacked but not configured, which would need the emulator. The same
 //! files are the Pod's image.
@@ -22,12 +22,16 @@ const PACKAGES: &str =
 const SCRIPT: &str = include_str!("dist/try-tarball.sh");
 const POD: &str = include_str!("../../examples/pod.yaml");
 
-/// `cargo xtask aarch64-test [TARBALL]`
+/// `cargo xtask suite aarch64-test [TARBALL]`
 pub fn test(rest: &[String]) -> Result<(), Failure> {
     let tarball = match rest {
         [] => dist::release(Target::named(aarch64::TARGET)?)?.tarball,
         [file] if Path::new(file).is_file() => PathBuf::from(file),
-        _ => return Err(Failure::new("usage: cargo xtask aarch64-test [TARBALL]")),
+        _ => {
+            return Err(Failure::new(
+                "usage: cargo xtask suite aarch64-test [TARBALL]",
+            ));
+        }
     };
     setup::ensure(setup::AARCH64_VM)?;
 

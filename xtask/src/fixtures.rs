@@ -1,5 +1,5 @@
-//! `cargo xtask fixtures FORMAT [RELEASE | COMMIT | PROGRAM]`: records the data of a format for
-//! `tests/compatibility`.
+//! `cargo xtask generate fixtures FORMAT [RELEASE | COMMIT | PROGRAM]`: records the data of a
+//! format for `tests/compatibility`.
 
 use std::process::Command;
 
@@ -16,7 +16,7 @@ pub fn record(arguments: &[String]) -> Result<(), Failure> {
         }
         _ => {
             return Err(Failure::new(
-                "usage: cargo xtask fixtures FORMAT [RELEASE | COMMIT | PROGRAM]",
+                "usage: cargo xtask generate fixtures FORMAT [RELEASE | COMMIT | PROGRAM]",
             ));
         }
     };

@@ -1,4 +1,4 @@
-//! `cargo xtask model-check` runs spin on the model of Raft in which followers commit.
+//! `cargo xtask suite model-check` runs spin on the model of Raft in which followers commit.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
-//! `cargo xtask neighbour-test`: a node beside Debian 13's firewalld, ufw and Docker, generated
-//! rules under nft 1.1, and the Ingress proxy against nginx.
+//! `cargo xtask suite neighbour-test`: a node beside Debian 13's firewalld, ufw and Docker,
+//! generated rules under nft 1.1, and the Ingress proxy against nginx.
 
 use crate::process::Failure;
 use crate::rootfs;

@@ -1,4 +1,4 @@
-//! `cargo xtask oracle` records what upstream's API server answers to the cases of
+//! `cargo xtask generate oracle` records what upstream's API server answers to the cases of
 //! `tests/kubernetes/api_conformance.rs`.
 //!
 //! Only this step needs Kubernetes. `tests/kubernetes/api_conformance/README.md` says how to build
@@ -11,7 +11,7 @@ use crate::process::{Failure, cargo, run, step, workspace};
 pub fn record(rest: &[String]) -> Result<(), Failure> {
     let [kubeconfig] = rest else {
         return Err(Failure::new(
-            "usage: cargo xtask oracle <kubeconfig of a kube-apiserver without controllers>",
+            "usage: cargo xtask generate oracle <kubeconfig of a kube-apiserver without controllers>",
         ));
     };
     let kubeconfig = std::path::absolute(kubeconfig)

@@ -110,12 +110,12 @@ pub const ETCD_3_5: Release = Release {
     ],
 };
 
-/// For `cargo xtask add-ons`, on conda-forge.
+/// For `cargo xtask suite add-ons`, on conda-forge.
 pub const HELM: &str = "kubernetes-helm=4.1.3";
 pub const PROMETHEUS: &str = "prometheus=2.34.0";
 pub const TRAEFIK: &str = "traefik=3.6.12";
 
-/// For `cargo xtask kubeadm-test`, on conda-forge.
+/// For `cargo xtask suite kubeadm-test`, on conda-forge.
 pub const COREDNS: &str = "coredns=1.8.4";
 
 /// kubelet, kube-proxy and kubeadm, on conda-forge.

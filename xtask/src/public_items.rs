@@ -1,4 +1,5 @@
-//! `cargo xtask public-items` checks that the crates' public items of the latest release still exist.
+//! `cargo xtask suite public-items` checks that the crates' public items of the latest release
+//! still exist.
 //!
 //! [`listing`] reads their paths from that release's rustdoc pages, since rustdoc's JSON needs a
 //! nightly compiler. [`probe`] then has rustc resolve each against this tree, so an item that has

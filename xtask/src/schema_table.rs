@@ -1,4 +1,4 @@
-//! `cargo xtask schema-table` generates `control/schema/src/table.txt`, the schema of all
+//! `cargo xtask generate schema-table` generates `control/schema/src/table.txt`, the schema of all
 //! Kubernetes objects.
 //!
 //! `xtask/schema-table/main.go` reads it from the sources of Kubernetes' Go types, which alone say

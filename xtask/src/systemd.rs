@@ -1,4 +1,5 @@
-//! `cargo xtask systemd-test`: takes the Debian package through its life on Debian 13 with systemd.
+//! `cargo xtask suite systemd-test`: takes the Debian package through its life on Debian 13 with
+//! systemd.
 //!
 //! The guest is a whole Debian with its own kernel. `systemd.sh` runs there as a service, on two
 //! boots.

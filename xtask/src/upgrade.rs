@@ -1,5 +1,5 @@
-//! `cargo xtask upgrade-test [RELEASE | COMMIT | PROGRAM]`: upgrades to this tree, by hand and with
-//! `kontiki upgrade`, and releases that must fail their trial.
+//! `cargo xtask suite upgrade-test [RELEASE | COMMIT | PROGRAM]`: upgrades to this tree, by hand
+//! and with `kontiki upgrade`, and releases that must fail their trial.
 
 use std::process::Command;
 
@@ -17,7 +17,7 @@ pub fn test(arguments: &[String]) -> Result<(), Failure> {
         [name] if !name.starts_with('-') => name,
         _ => {
             return Err(Failure::new(
-                "usage: cargo xtask upgrade-test [RELEASE | COMMIT | PROGRAM]",
+                "usage: cargo xtask suite upgrade-test [RELEASE | COMMIT | PROGRAM]",
             ));
         }
     };

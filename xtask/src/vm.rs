@@ -24,7 +24,7 @@ use crate::verdict::Verdict;
 
 const SHIM: &str = "kontiki-shim";
 
-/// `cargo xtask vm-test [--kernel DIR] [arguments of the test programs]`
+/// `cargo xtask suite vm-test [--kernel DIR] [arguments of the test programs]`
 pub fn test(rest: &[String]) -> Result<(), Failure> {
     let (kernel, rest) = match rest {
         [flag, directory, rest @ ..] if flag == "--kernel" => {

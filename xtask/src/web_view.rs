@@ -68,10 +68,10 @@ pub fn screenshot() -> Result<(), Failure> {
     run(script.arg(program).arg(SCREENSHOT))
 }
 
-/// `cargo xtask view-speed [PROGRAM]`
+/// `cargo xtask speed view [PROGRAM]`
 pub fn speed(rest: &[String]) -> Result<(), Failure> {
     let mut script = script("speed")?;
-    let program = programs::named_or_release(rest, "view-speed")?;
+    let program = programs::named_or_release(rest, "speed view")?;
     run(script.arg(program))
 }
 

@@ -199,7 +199,7 @@ mod tests {
             report.run("a", || Ok(Verdict::Skipped(reason.to_owned())));
             report.summary(true).1
         };
-        let in_vm = "no SCTP; `cargo xtask vm-test` runs this test";
+        let in_vm = "no SCTP; `cargo xtask suite vm-test` runs this test";
 
         assert_eq!(failures("left-to-vm", in_vm), 0);
         assert_eq!(failures("left-to-vm", "it needs root"), 1);
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn in_ci_any_other_skip_fails_unless_the_virtual_machine_has_run_the_test() {
-        let in_vm = "no SCTP; `cargo xtask vm-test` runs this test";
+        let in_vm = "no SCTP; `cargo xtask suite vm-test` runs this test";
         assert_eq!(
             last_line(false, ("a", Verdict::Passed), "no Go"),
             "1 passed, 0 failed, 1 skipped"

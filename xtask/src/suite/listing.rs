@@ -6,7 +6,7 @@ const USAGE: &str = "\
 cargo xtask suite NAME [--program FILE] [--seed N] [--minutes M] [the suite's own arguments]
 
   --program FILE  tests this program instead of a build of this tree
-  --seed N        starts from this seed; without --minutes, a suite that takes both runs only that round
+  --seed N        starts from this seed; without --minutes, a timed suite runs only that round
   --minutes M     runs for this long
 
 Minutes are for two cores, once everything is built. tests/README.md has more.

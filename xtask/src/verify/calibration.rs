@@ -1,6 +1,6 @@
-//! `cargo xtask calibrate` runs `kontiki bench verify` on unchanged releases of etcd. It must find
-//! each known bug within ten minutes, and must not find it in ten minutes of a release with the
-//! fix.
+//! `cargo xtask suite calibrate` runs `kontiki bench verify` on unchanged releases of etcd. It must
+//! find each known bug within ten minutes, and must not find it in ten minutes of a release with
+//! the fix.
 //!
 //! The bugs are from the track record in etcd's `tests/robustness/README.md`.
 
@@ -15,7 +15,7 @@ use crate::etcd;
 use crate::process::{Failure, run, step};
 use crate::suite::Options;
 
-const USAGE: &str = "usage: cargo xtask calibrate [--program FILE] [BUG…]";
+const USAGE: &str = "usage: cargo xtask suite calibrate [--program FILE] [BUG…]";
 const TIME_LIMIT_S: u64 = 600;
 /// A run mostly waits for its faults.
 const RUNS_AT_ONCE: usize = 3;
