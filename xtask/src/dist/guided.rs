@@ -28,7 +28,9 @@ pub fn release() -> Result<PathBuf, Failure> {
         }
     };
 
-    step("building an instrumented release (forty minutes on two cores the first time)");
+    // The times are those of "Build and tests" in docs/reference/benchmarks.md.
+    step("building the release twice (92 CPU minutes, and about 30 more for its dependencies)");
+    step("building an instrumented release");
     let instrumented = build("-Cprofile-generate")?;
 
     let profile = target_dir()?.join("kontiki.profdata");
