@@ -57,7 +57,9 @@ fn files_named_in_the_documents_exist() {
     for document in [
         "ARCHITECTURE.md",
         "CONTRIBUTING.md",
+        "benches/README.md",
         "docs/reference/security.md",
+        "tests/README.md",
     ] {
         let text = read(document);
         for file in quoted(&text).filter(|word| {
