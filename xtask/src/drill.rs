@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use crate::process::Failure;
-use crate::suite::Options;
+use crate::suite_options::Options;
 use crate::test::Selection;
 use crate::{programs, release};
 

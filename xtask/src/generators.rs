@@ -2,7 +2,7 @@
 //! for longer than CI does, and with other seeds.
 
 use crate::process::{Failure, step};
-use crate::suite::{Options, fresh_seed};
+use crate::suite_options::{Options, fresh_seed};
 use crate::test::Selection;
 
 const IDENTITIES: &str = "e2e kubernetes::clients::go::identities::";

@@ -45,6 +45,7 @@ mod schema_table;
 mod setup;
 mod simulate;
 mod suite;
+mod suite_options;
 mod systemd;
 mod test;
 mod tiers;

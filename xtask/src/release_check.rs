@@ -18,6 +18,7 @@ use self::summary::Line;
 use crate::passed::{TREE, hash_sources};
 use crate::process::{Failure, output, own_program, run, step, workspace};
 use crate::suite::{self, Length, Release, SUITES, Suite};
+use crate::suite_options::fresh_seed;
 use crate::{dist, setup};
 
 /// `cargo xtask release-check [--list | NAME…]`
@@ -75,7 +76,7 @@ fn resume(suite: &Suite, xtask: &Path, file: &Path) -> Result<Option<String>, Fa
     let seed = match decide::next(last, inputs) {
         Next::Keep => return Ok(None),
         Next::Replay(seed) => Some(seed),
-        Next::Run => Some(suite::fresh_seed()),
+        Next::Run => Some(fresh_seed()),
     };
     let seed = seed.filter(|_| suite.takes_seed);
 

@@ -2,7 +2,6 @@
 
 mod advice;
 mod probes;
-pub mod test_tools;
 
 use std::fs;
 use std::io::{self, IsTerminal as _};
@@ -390,7 +389,7 @@ pub fn ensure_demo() -> Result<(), Failure> {
 }
 
 /// [`ensure`] for the tests. Where nothing can be installed, only the compilers are required, and
-/// [`test_tools`] says which tests to skip.
+/// the tests that need more are skipped.
 pub fn ensure_tests() -> Result<(), Failure> {
     if let Some(obstacle) = obstacle_to_pods() {
         step(&format!("some tests will be skipped, because {obstacle}"));
@@ -414,8 +413,18 @@ pub fn ensure_tests() -> Result<(), Failure> {
     Ok(())
 }
 
+/// Debian's names of the packages that a test can need.
+pub fn test_packages() -> impl Iterator<Item = &'static str> {
+    TEST_TOOLS.iter().map(|need| need.package)
+}
+
+pub fn missing_test_packages() -> Vec<&'static str> {
+    let missing = unmet(&[TEST_TOOLS]);
+    missing.iter().map(|need| need.package).collect()
+}
+
 /// Tests keep their nodes in both directories.
-fn obstacle_to_pods() -> Option<String> {
+pub fn obstacle_to_pods() -> Option<String> {
     probes::overlayfs_obstacle(&[&std::env::temp_dir(), Path::new("/var/tmp")])
 }
 
@@ -424,7 +433,7 @@ fn can_install() -> bool {
 }
 
 /// Root needs no user namespace.
-fn user_namespace_ban() -> Option<String> {
+pub fn user_namespace_ban() -> Option<String> {
     probes::user_namespace_ban().filter(|_| !is_root())
 }
 

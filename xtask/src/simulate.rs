@@ -3,7 +3,7 @@
 
 use crate::process::{Failure, cargo, run, step};
 use crate::programs;
-use crate::suite::Options;
+use crate::suite_options::Options;
 
 const STORE_TEST: &str = "simulation::campaign::the_store_keeps_its_promises";
 const CONTROLLERS_TEST: &str = "stories::faults_do_not_change_how_a_story_ends";

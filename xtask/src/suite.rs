@@ -5,19 +5,17 @@
 
 mod listing;
 mod need;
-mod options;
 mod script;
 mod table;
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::process::Command;
 
 use self::need::Need;
-pub use self::options::Options;
 use self::script::Script;
 pub use self::table::{CLIENT_TESTS, SUITES};
 use crate::process::{Failure, own_program, run};
 use crate::setup;
+use crate::suite_options::{MINUTES, Options, PROGRAM, SEED};
 use crate::test::Selection;
 
 pub struct Suite {
@@ -98,20 +96,15 @@ pub fn find(name: &str) -> Result<&'static Suite, Failure> {
     })
 }
 
-/// A random seed that is short enough to type, and that every suite accepts.
-pub fn fresh_seed() -> u64 {
-    RandomState::new().hash_one(()) % (1 << 24)
-}
-
 impl Suite {
     /// Reads the arguments after the suite's name, and refuses those that do not apply to it.
     pub fn options(&self, arguments: &[String]) -> Result<Options, Failure> {
         let mut options = Options::parse(arguments)?;
 
         let given = [
-            (options::PROGRAM, options.program.is_some()),
-            (options::SEED, options.seed.is_some()),
-            (options::MINUTES, options.minutes.is_some()),
+            (PROGRAM, options.program.is_some()),
+            (SEED, options.seed.is_some()),
+            (MINUTES, options.minutes.is_some()),
         ];
         for (flag, is_given) in given {
             if is_given && !self.flags().contains(&flag) {
@@ -147,9 +140,9 @@ impl Suite {
     /// The common flags that apply.
     fn flags(&self) -> Vec<&'static str> {
         let mut flags = Vec::new();
-        flags.extend(self.takes_program.then_some(options::PROGRAM));
-        flags.extend(self.takes_seed.then_some(options::SEED));
-        flags.extend(matches!(self.length, Length::Chosen { .. }).then_some(options::MINUTES));
+        flags.extend(self.takes_program.then_some(PROGRAM));
+        flags.extend(self.takes_seed.then_some(SEED));
+        flags.extend(matches!(self.length, Length::Chosen { .. }).then_some(MINUTES));
         flags
     }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::process::{Failure, cache, step, tools};
-use crate::suite::Options;
+use crate::suite_options::Options;
 use crate::vm::guest::{install, write};
 use crate::vm::machine::{Architecture, Machine};
 use crate::vm::{Scratch, guest, machine, quietly};

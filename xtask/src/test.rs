@@ -7,8 +7,7 @@ use crate::passed::{self, Check};
 use crate::process::{Failure, on_path, step};
 use crate::runner::report::Report;
 use crate::runner::{self, Test};
-use crate::setup::test_tools::Missing;
-use crate::tiers::{Mark, Markers, Marks, Supply};
+use crate::tiers::{Mark, Markers, Marks, Missing, Supply};
 use crate::verdict::Verdict;
 use crate::{aarch64, dist, etcd, pinned, programs, rootfs, setup, tiers, vm, web_view};
 

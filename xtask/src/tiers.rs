@@ -6,9 +6,11 @@
 //! on a busy machine. `tests/README.md` explains the marks to their users.
 
 mod markers;
+mod missing;
 
 pub use self::markers::Markers;
-use crate::setup::test_tools;
+pub use self::missing::Missing;
+use crate::setup::test_packages;
 
 /// What the whole run in the virtual machines is called in the report of the tests.
 pub const VM_TEST: &str = "vm-test";
@@ -140,7 +142,7 @@ fn tool(word: &str) -> Option<Mark> {
     match word {
         "go" => Some(Mark::Go),
         "node" => Some(Mark::Node),
-        _ => test_tools::packages()
+        _ => test_packages()
             .find(|package| *package == word)
             .map(Mark::Package),
     }
@@ -228,7 +230,7 @@ mod tests {
             all.0.extend(marks.0);
         }
 
-        for package in test_tools::packages() {
+        for package in test_packages() {
             assert!(all.has(Mark::Package(package)), "no test needs {package}");
         }
     }

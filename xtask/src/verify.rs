@@ -8,7 +8,7 @@ use std::process::Command;
 
 use crate::process::{Failure, run, step};
 use crate::programs;
-use crate::suite::Options;
+use crate::suite_options::Options;
 
 /// They are named, because the command would only warn of a default fault that is impossible here.
 const FAULTS: &str = "--faults=kill,pause,partition,defragment,inbound,power-loss,clock,lag,outbound,\

@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::options::{MINUTES, Options, PROGRAM, SEED};
 use crate::process::{Failure, cache, output, path_with_tools, run, target_dir, workspace};
+use crate::suite_options::{MINUTES, Options, PROGRAM, SEED};
 use crate::{clients, pinned, programs};
 
 pub struct Script {

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use crate::etcd;
 use crate::process::{Failure, run, step};
-use crate::suite::Options;
+use crate::suite_options::Options;
 
 const USAGE: &str = "usage: cargo xtask suite calibrate [--program FILE] [BUG…]";
 const TIME_LIMIT_S: u64 = 600;

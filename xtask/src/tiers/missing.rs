@@ -1,11 +1,11 @@
 //! Says what this machine lacks of the distribution's packages, so that the tests whose
-//! [marks](crate::tiers) name one are skipped by name.
+//! marks name one are skipped by name.
 //!
 //! The pinned programs have no marks: a test that asks the harness for a missing program skips
 //! itself.
 
-use super::{TEST_TOOLS, obstacle_to_pods, unmet, user_namespace_ban};
-use crate::tiers::{Mark, Marks};
+use super::{Mark, Marks};
+use crate::setup::{missing_test_packages, obstacle_to_pods, user_namespace_ban};
 
 /// What this machine lacks.
 pub struct Missing {
@@ -17,10 +17,7 @@ pub struct Missing {
 impl Missing {
     pub fn here() -> Self {
         Self {
-            packages: unmet(&[TEST_TOOLS])
-                .iter()
-                .map(|need| need.package)
-                .collect(),
+            packages: missing_test_packages(),
             bans_user_namespaces: user_namespace_ban().is_some(),
             obstacle_to_pods: obstacle_to_pods(),
         }
@@ -39,11 +36,6 @@ impl Missing {
         let package = missing.find(|package| marks.has(Mark::Package(package)))?;
         Some(format!("{package} is not installed"))
     }
-}
-
-/// Debian's names of the packages that a test can need.
-pub fn packages() -> impl Iterator<Item = &'static str> {
-    TEST_TOOLS.iter().map(|need| need.package)
 }
 
 #[cfg(test)]

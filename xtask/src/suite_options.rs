@@ -1,5 +1,6 @@
 //! The flags that mean the same for all suites.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
 
 use crate::process::Failure;
@@ -66,6 +67,11 @@ impl Options {
             None => Ok(()),
         }
     }
+}
+
+/// A random seed that is short enough to type, and that every suite accepts.
+pub fn fresh_seed() -> u64 {
+    RandomState::new().hash_one(()) % (1 << 24)
 }
 
 fn number(flag: &str, text: &str) -> Result<u64, Failure> {
