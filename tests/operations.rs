@@ -10,6 +10,7 @@ mod foreign_data;
 mod health;
 mod identity;
 mod import;
+// xtask: guard
 mod import_through_api;
 mod inspect;
 mod keys;

@@ -57,6 +57,7 @@ mod queue;
 #[cfg(test)]
 mod simulation;
 #[cfg(test)]
+// xtask: needs python3
 mod stories;
 
 // The controllers.
