@@ -133,11 +133,13 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
     if let Some(patch) = object::status_patch(&json!(deployment.status), status) {
         match revision_patch(&mut plan) {
             Some(both) => both["status"] = patch,
-            None => plan.patch_status(&KIND, deployment, patch),
-        }
-        if sets.new.is_none() && matches!(attempt.last, Some(Failure::Rejected { .. })) {
-            // The status goes first, because another rejection would end the plan.
-            plan.batches.rotate_right(1);
+            None => {
+                plan.patch_status(&KIND, deployment, patch);
+                if matches!(attempt.last, Some(Failure::Rejected { .. })) {
+                    // The status goes first, because another rejection would end the plan.
+                    plan.batches.rotate_right(1);
+                }
+            }
         }
     }
 

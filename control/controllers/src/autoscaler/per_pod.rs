@@ -87,7 +87,7 @@ impl<'a> PerPod<'a> {
             .pods
             .iter()
             .copied()
-            .filter(|pod| !pod.is_terminating() && pods::phase(pod) != "Failed")
+            .filter(|pod| pods::is_active(pod))
         {
             let (sum, used) = match samples.get(pod.name()) {
                 _ if pods::phase(pod) == "Pending" => (&mut all.unready, 0),

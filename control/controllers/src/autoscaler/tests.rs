@@ -215,6 +215,17 @@ fn the_count_follows_the_usage() {
 }
 
 #[test]
+fn a_pod_that_has_succeeded_does_not_dampen_the_scaling() {
+    let mut case = Case::new(&[custom("Pods", "AverageValue")], &json!({}), 2);
+    let done = json!({"status": {"phase": "Succeeded"}});
+    case.simulation
+        .edit(&Resource::POD, &Key::new("a", "web-1"), &done);
+
+    // As a pod without a sample, it would count as busy.
+    assert_eq!(case.decided(&[&["2"]]), "1");
+}
+
+#[test]
 fn each_type_of_metric_and_target_proposes_its_count() {
     let pods = || custom("Pods", "AverageValue");
     for (metric, values, expected, current) in [

@@ -151,6 +151,24 @@ fn a_rollout_without_progress_times_out() {
 }
 
 #[test]
+fn a_rollout_times_out_although_its_scaling_is_rejected() {
+    let (_, mut set) = with_set();
+    set["status"] = Value::Null;
+    let mut stuck = deployment(5, "one");
+    stuck["metadata"]["annotations"][revisions::REVISION] = "1".into();
+    stuck["status"] = json!({"conditions": [
+        {"type": "Progressing", "status": "True", "reason": "ReplicaSetUpdated", "lastUpdateTime": stamp(-601)},
+    ]});
+    let cluster = Cluster::default().with([stuck, set]);
+
+    let plan = Deployments.reconcile(&cluster, &Key::new("a", "web"), &rejected(), now());
+
+    let first = format!("{:?}", plan.batches[0]);
+    assert!(first.contains("ProgressDeadlineExceeded"), "{first}");
+    assert_eq!(plan.batches.len(), 2, "the scaling follows");
+}
+
+#[test]
 fn a_new_template_gets_a_new_deadline() {
     assert_eq!(progress_after_deadline("two"), "NewReplicaSetCreated");
 }
@@ -238,17 +256,21 @@ fn a_set_whose_labels_no_longer_match_is_released() {
     assert_eq!(cluster.replica_sets.get(&key).unwrap().owners(), []);
 }
 
-#[test]
-fn a_rejected_replica_set_is_reported_before_the_next_attempt() {
-    let mut cluster = Cluster::default().with([deployment(1, "one")]);
-    let attempt = Attempt {
+fn rejected() -> Attempt {
+    Attempt {
         failures: 1,
         last: Some(Failure::Rejected {
             code: 403,
             reason: "Forbidden".into(),
             message: "exceeded quota".into(),
         }),
-    };
+    }
+}
+
+#[test]
+fn a_rejected_replica_set_is_reported_before_the_next_attempt() {
+    let mut cluster = Cluster::default().with([deployment(1, "one")]);
+    let attempt = rejected();
     let first_action = |cluster: &Cluster| {
         let plan = Deployments.reconcile(cluster, &Key::new("a", "web"), &attempt, now());
         plan.batches[0][0].action.clone()

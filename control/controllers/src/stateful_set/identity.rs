@@ -15,13 +15,13 @@ use crate::{node, pods, revisions};
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
-/// Splits a pod's name into that of its set and its ordinal.
+/// Splits a pod's name into that of its set and its ordinal. No set names a pod `web-01`, which
+/// must not stand in for `web-1`.
 pub(crate) fn split(pod: &str) -> Option<(&str, i64)> {
-    let (set, ordinal) = pod.rsplit_once('-')?;
-    Some((
-        set,
-        ordinal.parse().ok().filter(|number: &i64| *number >= 0)?,
-    ))
+    let (set, digits) = pod.rsplit_once('-')?;
+    let is_padded = digits.len() > 1 && digits.starts_with('0');
+    let ordinal = digits.parse().ok().filter(|_| !is_padded)?;
+    Some((set, ordinal))
 }
 
 /// The pod's ordinal; `None` if it is not named after this set.

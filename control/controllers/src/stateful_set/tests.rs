@@ -48,6 +48,15 @@ fn change_image(simulation: &mut Simulation, image: &str) {
 }
 
 #[test]
+fn a_pod_whose_ordinal_has_a_leading_zero_is_no_member() {
+    let metadata = json!({"name": "db-00", "namespace": "a", "labels": {"app": "db"}});
+    let stranger = json!({"kind": "Pod", "metadata": metadata});
+    let mut simulation = Simulation::new([set(&json!({"replicas": 1})), stranger]);
+
+    assert_eq!(settle(&mut simulation), "create Pod db-0");
+}
+
+#[test]
 fn pods_get_a_stable_identity_and_volumes() {
     let template =
         json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"]}});
