@@ -1,6 +1,7 @@
 //! How much of a device's capacity a request consumes.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use k8s_openapi::api::resource::v1::{Device, DeviceCapacity};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
@@ -17,27 +18,72 @@ pub(super) fn parse(quantity: &ApiQuantity) -> Quantity {
     })
 }
 
+/// Why no device of a driver can meet a request for capacity.
+#[derive(Debug)]
+pub(super) enum BadRequest<'a> {
+    Negative(&'a str),
+    Ambiguous(&'a str),
+}
+
+impl fmt::Display for BadRequest<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Negative(name) => write!(f, "the amount of capacity {name} is negative"),
+            Self::Ambiguous(name) => {
+                write!(f, "capacity {name} is named with and without its driver")
+            }
+        }
+    }
+}
+
 /// Returns `None` if even the unused device could not meet the request.
-pub(super) fn consumption(
+pub(super) fn consumption<'a>(
     device: &Device,
-    requested: Option<&BTreeMap<String, ApiQuantity>>,
-) -> Option<Consumption> {
-    let has = |name| device.capacity.iter().any(|all| all.contains_key(name));
-    if !requested.into_iter().flat_map(BTreeMap::keys).all(has) {
-        return None;
+    driver: &str,
+    requested: Option<&'a BTreeMap<String, ApiQuantity>>,
+) -> Result<Option<Consumption>, BadRequest<'a>> {
+    let mut has_all = true;
+    for (name, amount) in requested.into_iter().flatten() {
+        // A policy would round this up to a valid amount.
+        if parse(amount).nanos < 0 {
+            return Err(BadRequest::Negative(name));
+        }
+        let short = unqualified(name, driver);
+        if short != name && requested.is_some_and(|all| all.contains_key(short)) {
+            return Err(BadRequest::Ambiguous(short));
+        }
+        has_all &= find(device.capacity.as_ref(), name, driver).is_some();
+    }
+    if !has_all {
+        return Ok(None);
     }
 
-    device
-        .capacity
-        .iter()
-        .flatten()
-        .map(|(name, capacity)| {
-            let amount = rounded(capacity, requested.and_then(|all| all.get(name)))?;
-            (0..=parse(&capacity.value).nanos)
-                .contains(&amount.nanos)
-                .then_some(amount)
-        })
-        .collect()
+    let amounts = device.capacity.iter().flatten().map(|(name, capacity)| {
+        let amount = rounded(capacity, find(requested, name, driver))?;
+        (0..=parse(&capacity.value).nanos)
+            .contains(&amount.nanos)
+            .then_some(amount)
+    });
+    Ok(amounts.collect())
+}
+
+/// Looks up a capacity. Both `name` and the keys may leave out a domain that is the driver's.
+pub(super) fn find<'a, T>(
+    all: Option<&'a BTreeMap<String, T>>,
+    name: &str,
+    driver: &str,
+) -> Option<&'a T> {
+    let all = all?;
+    let short = unqualified(name, driver);
+    all.get(name)
+        .or_else(|| all.get(short))
+        .or_else(|| all.get(&format!("{driver}/{short}")))
+}
+
+fn unqualified<'a>(name: &'a str, driver: &str) -> &'a str {
+    name.strip_prefix(driver)
+        .and_then(|rest| rest.strip_prefix('/'))
+        .unwrap_or(name)
 }
 
 /// Rounds up to the next amount that the policy allows.

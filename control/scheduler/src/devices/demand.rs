@@ -156,7 +156,9 @@ impl<'a> Demand<'a> {
 
         let reason = match outcome.as_ref().err()? {
             Miss::Shortage(_) | Miss::Conflict => "cannot allocate all claims",
-            Miss::InvalidPool(..) => "invalid resource pools were encountered",
+            Miss::InvalidPool(..) | Miss::Uncountable(_) => {
+                "invalid resource pools were encountered"
+            }
             Miss::Exhausted => {
                 findings.is_exhausted = true;
                 EXHAUSTED
@@ -190,7 +192,7 @@ impl<'a> Demand<'a> {
             Miss::InvalidPool((driver, pool), mistake) => {
                 Some(format!("has the invalid pool {driver}/{pool}: {mistake}"))
             }
-            Miss::Error(error) => Some(error.clone()),
+            Miss::Uncountable(why) | Miss::Error(why) => Some(why.clone()),
             Miss::Exhausted => None,
         }
     }

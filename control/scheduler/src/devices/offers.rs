@@ -41,6 +41,7 @@ pub(super) enum Mistake {
     DuplicateDevice(String),
     DuplicateCounterSet(String),
     UnknownCounter { set: String, name: String },
+    NegativeCounter { set: String, name: String },
 }
 
 impl From<Mistake> for Flaw {
@@ -56,6 +57,9 @@ impl fmt::Display for Mistake {
             Self::DuplicateCounterSet(name) => write!(f, "duplicate counter set name {name}"),
             Self::UnknownCounter { set, name } => {
                 write!(f, "counter {name} not found in counter set {set}")
+            }
+            Self::NegativeCounter { set, name } => {
+                write!(f, "negative amount of counter {name} in counter set {set}")
             }
         }
     }
@@ -181,7 +185,9 @@ fn counters<'a>(slices: &[&'a Slice], pool: &Pool) -> Result<Counters<'a>, Mista
             return Err(Mistake::DuplicateCounterSet(set.name.clone()));
         }
         for (name, counter) in &set.counters {
-            counters.insert((&set.name, name), capacity::parse(&counter.value).nanos);
+            let amount = capacity::parse(&counter.value).nanos;
+            check_sign(&set.name, name, amount)?;
+            counters.insert((&set.name, name), amount);
         }
     }
 
@@ -193,12 +199,24 @@ fn counters<'a>(slices: &[&'a Slice], pool: &Pool) -> Result<Counters<'a>, Mista
                     name: name.to_owned(),
                 });
             };
+            check_sign(set, name, amount)?;
             if pool.holders.contains_key(&device.name) {
                 *left = left.saturating_sub(amount);
             }
         }
     }
     Ok(counters)
+}
+
+/// A device that drew a negative amount would make room that the hardware does not have.
+fn check_sign(set: &str, name: &str, amount: i128) -> Result<(), Mistake> {
+    if amount < 0 {
+        return Err(Mistake::NegativeCounter {
+            set: set.to_owned(),
+            name: name.to_owned(),
+        });
+    }
+    Ok(())
 }
 
 /// Returns what the device takes from the counters of its pool while it is in use.

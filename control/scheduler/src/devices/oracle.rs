@@ -5,6 +5,7 @@
 //! KONTIKI_ASK_UPSTREAM=1 cargo test -p kontiki-scheduler oracle
 //! ```
 
+mod fixes;
 mod generate;
 
 use std::io::{BufRead, BufReader, Write};
@@ -73,7 +74,8 @@ fn answer(question: &Value) -> Value {
         Ok(allocations) => json!(allocations),
         Err(Miss::Shortage(_) | Miss::Conflict) => "none".into(),
         Err(Miss::InvalidPool(..)) => "invalid-pool".into(),
-        Err(Miss::Error(_)) => "error".into(),
+        // In the recorded release, an uncountable request still fails on all nodes.
+        Err(Miss::Error(_) | Miss::Uncountable(_)) => "error".into(),
         Err(Miss::Exhausted) => "exhausted".into(),
     }
 }

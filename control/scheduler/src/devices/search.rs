@@ -41,6 +41,8 @@ pub(super) enum Miss {
     Conflict,
     /// This pool might have helped, if its driver had not made this mistake.
     InvalidPool(PoolId, Mistake),
+    /// A request asks for all devices, which are unknown because of a flawed pool on this node.
+    Uncountable(String),
     /// The search has run out of steps.
     Exhausted,
     /// A claim or class has an error. No other node is used either, so that the error is noticed.
@@ -262,7 +264,7 @@ impl<'r, 'a> Search<'r, 'a> {
                 Flaw::Incomplete => "being updated",
                 Flaw::Invalid(_) => "invalid",
             };
-            return Err(Miss::Error(format!(
+            return Err(Miss::Uncountable(format!(
                 "{request}: asks for all devices, but resource pool {driver}/{pool} is {state}"
             )));
         }
@@ -298,7 +300,8 @@ impl<'r, 'a> Search<'r, 'a> {
         if !is_selected || !offer.reach().includes(self.node) {
             return Ok(None);
         }
-        Ok(capacity::consumption(offer.device, wanted.capacity))
+        capacity::consumption(offer.device, &offer.spec().driver, wanted.capacity)
+            .map_err(|why| Miss::Error(format!("{}: {why}", self.requests[choice.request])))
     }
 
     /// Makes a pick if the device matches, and neither other claims nor earlier picks rule it out.
@@ -350,7 +353,9 @@ impl<'r, 'a> Search<'r, 'a> {
             let held = offer
                 .holders
                 .iter()
-                .filter_map(|holder| holder.consumed_capacity.as_ref()?.get(name))
+                .filter_map(|holder| {
+                    capacity::find(holder.consumed_capacity.as_ref(), name, &holder.driver)
+                })
                 .map(capacity::parse);
             let picked = self
                 .picks_of(offer)
