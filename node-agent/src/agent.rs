@@ -341,9 +341,8 @@ impl Agent {
             let pods = async {
                 let (disabled, domain) = tokio::join!(
                     settings::fetch_disabled(&self.client),
-                    settings::fetch_domain(&self.client)
+                    settings::fetch_domain(&self.client, &config.cluster_domain)
                 );
-                let domain = domain.unwrap_or_else(|| config.cluster_domain.clone());
                 let context = self.context(api, csi, pod_table.clone(), pod_rules, &domain);
 
                 let (host, damage) = Host::watch(config, self.runtime.clone());
