@@ -179,6 +179,10 @@ impl Grant {
         if Allocation::of(&pod) == granted {
             return wanted;
         }
+        // A deleted pod must not take the room for which others wait.
+        if pod.metadata.deletion_timestamp.is_some() {
+            return Self::new(granted.apply(pod));
+        }
 
         match wanted.room.shortages(others, node).first() {
             None => wanted,

@@ -227,12 +227,17 @@ fn resize_conditions(machine: &Machine) -> impl Iterator<Item = OwnCondition> {
     let Resizing {
         deferred, error, ..
     } = &machine.resizing;
-    let pending = deferred.clone().map(|message| OwnCondition {
-        type_: RESIZE_PENDING,
-        is_true: true,
-        reason: Some("Deferred"),
-        message: Some(message),
-    });
+    // A pod that ends will never get the room.
+    let is_ending = machine.ending.is_some() || machine.finished.is_some();
+    let pending = deferred
+        .clone()
+        .filter(|_| !is_ending)
+        .map(|message| OwnCondition {
+            type_: RESIZE_PENDING,
+            is_true: true,
+            reason: Some("Deferred"),
+            message: Some(message),
+        });
     let in_progress = machine.is_resizing().then(|| OwnCondition {
         type_: RESIZE_IN_PROGRESS,
         is_true: true,

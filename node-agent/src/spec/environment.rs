@@ -232,7 +232,7 @@ fn value_from(
             .map_or("", String::as_str);
         return match file::lookup(text, &key)? {
             None if optional != Some(true) => Err(EnvironmentError::NotInFile { key, path }),
-            value => Ok(value.map(str::to_owned)),
+            value => Ok(value),
         };
     }
 

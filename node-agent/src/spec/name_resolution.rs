@@ -4,6 +4,7 @@
 //! text that would start a new line is left out.
 
 use std::collections::HashSet;
+use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{PodDNSConfigOption, PodSpec};
 use kontiki_rules::text::is_plain;
@@ -159,9 +160,11 @@ pub fn resolv_conf(
         _ => parse(&node.resolv_conf),
     };
 
-    // The zone of an address such as `fe80::1%3` is an interface of the node.
+    // The zone of an address such as `fe80::1%3` is an interface of the node, so it does not parse.
     if !host_network {
-        resolver.nameservers.retain(|server| !server.contains('%'));
+        resolver
+            .nameservers
+            .retain(|server| server.parse::<IpAddr>().is_ok());
     }
 
     if let Some(config) = &spec.dns_config {
@@ -323,15 +326,16 @@ mod tests {
     }
 
     #[test]
-    fn only_a_pod_on_the_nodes_network_inherits_a_scoped_name_server() {
+    fn only_a_pod_on_the_nodes_network_inherits_a_scoped_or_invalid_name_server() {
         let mut node = node();
-        node.resolv_conf += "nameserver fe80::1%3\n";
+        node.resolv_conf += "nameserver fe80::1%3\nnameserver typo\n";
 
         for host_network in [false, true] {
             let spec = spec(json!({"dnsPolicy": "Default", "hostNetwork": host_network}));
             let (text, _) = resolv_conf(&spec, "ns", &node, &[]);
             assert!(text.contains("192.0.2.53"), "{text}");
             assert_eq!(text.contains("fe80::1%3"), host_network, "{text}");
+            assert_eq!(text.contains("typo"), host_network, "{text}");
         }
     }
 

@@ -148,22 +148,26 @@ async fn a_node_that_shuts_down_admits_nothing() {
 }
 
 #[tokio::test]
-async fn freed_room_goes_to_the_resize_of_the_highest_priority() {
+async fn freed_room_goes_to_the_resize_of_the_highest_priority_whose_pod_is_not_deleted() {
     let mut agent = Agent::full().await;
     for priority in 0..8 {
         // The pod is admitted with no cores, and then waits for three.
         for cores in [0, 3] {
             let mut pod = with_cores(&format!("p{priority}"), cores);
             pod.spec.as_mut().unwrap().priority = Some(priority);
+            if (priority, cores) == (7, 3) {
+                let deleted_at = json!("2026-01-01T00:00:00Z");
+                pod.metadata.deletion_timestamp = serde_json::from_value(deleted_at).unwrap();
+            }
             agent.apply(pod).await;
         }
     }
 
     agent.delete_by_force("filler").await;
 
-    let (_, mut status) = agent.table.find("ns", "p7").unwrap();
+    let (_, mut status) = agent.table.find("ns", "p6").unwrap();
     let has_grown =
-        || Room::of_pod(&agent.table.find("ns", "p7").unwrap().0).get(&Resource::Cpu) > 0;
+        || Room::of_pod(&agent.table.find("ns", "p6").unwrap().0).get(&Resource::Cpu) > 0;
     let growth = status.wait_for(|_| has_grown());
     tokio::time::timeout(Duration::from_secs(30), growth)
         .await

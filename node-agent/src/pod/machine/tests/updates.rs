@@ -146,6 +146,17 @@ fn cpu_changes_while_the_container_runs() {
 }
 
 #[test]
+fn a_deleted_pod_has_no_pending_resize() {
+    let mut replay = Replay::new(limited("Always", "1", "1Gi"));
+    replay.prepared(0).started(1, 0, 0);
+    replay.see(2, Input::ResizeDeferred(Some("full".into())));
+
+    replay.deleted_by_user(3, 30);
+
+    assert_eq!(replay.resize_status(3), "1 of 1");
+}
+
+#[test]
 fn a_resize_of_the_whole_pod_reaches_the_containers_that_inherit_its_limits() {
     let whole = |cpu: &str, memory: &str| {
         let restart = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
