@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::support::dev::Dev;
 use crate::support::programs::kontiki;
-use crate::support::{Kubectl, refusal, succeed, text};
+use crate::support::{Kubectl, await_eq, refusal, succeed, text};
 
 const SOURCE: &str = r#"
 apiVersion: apiextensions.k8s.io/v1
@@ -55,6 +55,18 @@ apiVersion: v1
 kind: PersistentVolume
 metadata: {name: disk}
 spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: /srv/disk}}
+";
+
+const DEAD_WEBHOOK: &str = "
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: down}
+webhooks:
+- name: down.example.org
+  admissionReviewVersions: [v1]
+  sideEffects: None
+  clientConfig: {service: {namespace: default, name: gone}}
+  rules: [{operations: [CREATE], apiGroups: [''], apiVersions: [v1], resources: [configmaps]}]
 ";
 
 const DATABASE: &str = "
@@ -181,6 +193,29 @@ fn a_dry_run_names_what_the_target_would_refuse() {
     );
     assert!(!output.status.success());
     assert!(!new.succeeds(&["get", "namespace/shop"]));
+}
+
+#[test]
+fn a_dry_run_fails_if_the_target_cannot_judge_an_object() {
+    let source = Dev::start(1, 0);
+    let target = Dev::start(1, 0);
+    let old = source.kubectl().with("--namespace=default");
+    old.run(&["create", "configmap", "settings"]);
+    succeed(&mut import(&source, &target, "--dry-run"));
+
+    let new = target.kubectl();
+    new.file("create", DEAD_WEBHOOK);
+    let probe = ["create", "configmap", "probe", "--dry-run=server"];
+    await_eq(|| new.succeeds(&probe).to_string(), "false");
+    let output = import(&source, &target, "--dry-run").output().unwrap();
+
+    let report = text(&output.stdout);
+    let (_, unchecked) = report.split_once("NOT CHECKED").expect(&report);
+    assert!(
+        unchecked.contains("default/settings") && unchecked.contains("down.example.org"),
+        "{report}"
+    );
+    assert!(!output.status.success());
 }
 
 fn fill(kubectl: &Kubectl) {

@@ -69,7 +69,7 @@ pub async fn plan(
     let clusters = reading.await?;
 
     let mut decisions = plan::decide(&clusters.source, &clusters.target);
-    decisions.refused = Box::pin(driver::try_creations(&target, &decisions.steps)).await?;
+    decisions.objections = Box::pin(driver::try_creations(&target, &decisions.steps)).await?;
     Ok(Plan { target, decisions })
 }
 
@@ -79,9 +79,9 @@ impl Plan {
         self.decisions.steps.is_empty()
     }
 
-    /// Whether all kinds could be read, and the target has refused no object on trial.
+    /// Whether all kinds could be read, and every object has passed its trial in the target.
     pub fn is_complete(&self) -> bool {
-        self.decisions.refused.is_empty() && self.decisions.unread.is_empty()
+        self.decisions.objections.is_empty() && self.decisions.unread.is_empty()
     }
 
     /// Writes to the target, and prints its progress.

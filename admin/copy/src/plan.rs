@@ -33,8 +33,15 @@ pub(crate) struct Decisions {
     pub left_out: BTreeMap<Key, Reason>,
     pub unread: BTreeMap<String, String>,
     pub aggregated: BTreeSet<String>,
-    /// The target's reason for each object that it has refused on trial.
-    pub refused: BTreeMap<Key, String>,
+    /// The objects that have not passed their trial in the target.
+    pub objections: BTreeMap<Key, Objection>,
+}
+
+/// What the target has said against an object on trial, in its own words.
+pub(crate) enum Objection {
+    Refused(String),
+    /// The target has failed, so it may or may not accept the object.
+    Unchecked(String),
 }
 
 /// The write of one object.

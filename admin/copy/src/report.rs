@@ -9,7 +9,7 @@ use kontiki_rules::text::escaped;
 
 use crate::difference::Reason;
 use crate::object::Key;
-use crate::plan::{Action, Decisions};
+use crate::plan::{Action, Decisions, Objection};
 
 impl Display for Decisions {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
@@ -31,8 +31,19 @@ impl Display for Decisions {
             unread,
         )?;
 
-        let refused = self.refused.iter();
-        let refused = refused.map(|(key, reason)| format!("{key}: {reason}"));
+        let mut refused = Vec::new();
+        let mut unchecked = Vec::new();
+        for (key, objection) in &self.objections {
+            match objection {
+                Objection::Refused(reason) => refused.push(format!("{key}: {reason}")),
+                Objection::Unchecked(reason) => unchecked.push(format!("{key}: {reason}")),
+            }
+        }
+        section(
+            out,
+            "NOT CHECKED, because the target could not answer",
+            unchecked,
+        )?;
         section(out, "WOULD BE REFUSED by the target", refused)
     }
 }

@@ -60,7 +60,10 @@ impl Arguments {
         let plan = kontiki_copy::plan(source, target.client().await?, &self.copy).await?;
         if self.dry_run {
             println!("{plan}\nThis was a dry run: nothing was changed.");
-            ensure!(plan.is_complete(), "the copy would be incomplete");
+            ensure!(
+                plan.is_complete(),
+                "the copy would be incomplete, or could not be checked"
+            );
             return Ok(());
         }
 

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::writing::{give_up_addresses, store_request};
 use super::{concurrently, refusal, send};
 use crate::object::{Key, Kind, Object};
-use crate::plan::{Action, Step};
+use crate::plan::{Action, Objection, Step};
 
 /// The objects of a new namespace are tried here. Every cluster has it, without rules of its own.
 const STAND_IN_NAMESPACE: &str = "kube-node-lease";
@@ -48,8 +48,12 @@ impl<'a> Changes<'a> {
         changes
     }
 
-    /// Returns the target's reason, if it will refuse the object in the real run too.
-    async fn try_creation(&self, client: &Client, copy: &Object) -> anyhow::Result<Option<String>> {
+    /// Returns an objection if the target will refuse the object in the real run too, or cannot say.
+    async fn try_creation(
+        &self,
+        client: &Client,
+        copy: &Object,
+    ) -> anyhow::Result<Option<Objection>> {
         if self.definitions.contains(copy.resource.name().as_str()) {
             return Ok(None);
         }
@@ -66,29 +70,39 @@ impl<'a> Changes<'a> {
         } else {
             is_lasting
         };
-        let refused = dry_run(client, trial).await?.filter(counts);
-        Ok(refused.map(|status| status.message.trim().to_owned()))
+        let Some(status) = dry_run(client, trial).await? else {
+            return Ok(None);
+        };
+
+        let reason = status.message.trim().to_owned();
+        if is_no_verdict(&status) {
+            Ok(Some(Objection::Unchecked(reason)))
+        } else {
+            Ok(counts(&status).then_some(Objection::Refused(reason)))
+        }
     }
 }
 
-/// Returns the target's reason for each object that it refuses.
+/// Returns an objection for each object that the target refuses, or cannot judge.
 pub(crate) async fn try_creations(
     client: &Client,
     steps: &[Step],
-) -> anyhow::Result<BTreeMap<Key, String>> {
+) -> anyhow::Result<BTreeMap<Key, Objection>> {
     let changes = Changes::of(steps);
     let creations = steps.iter().filter(|step| step.action == Action::Create);
     let copies: Vec<&Object> = creations.map(|step| &step.copy).collect();
     let trials = copies.iter().map(|copy| changes.try_creation(client, copy));
 
-    let mut refused = BTreeMap::new();
+    let mut objections = BTreeMap::new();
     for (copy, answer) in copies.iter().zip(concurrently(trials).await) {
         let key = copy.key();
-        if let Some(reason) = answer.with_context(|| format!("cannot try {key} in the target"))? {
-            refused.insert(key, reason);
+        if let Some(objection) =
+            answer.with_context(|| format!("cannot try {key} in the target"))?
+        {
+            objections.insert(key, objection);
         }
     }
-    Ok(refused)
+    Ok(objections)
 }
 
 /// Like the real run, this gives up the addresses that the target refuses.
@@ -106,6 +120,11 @@ async fn dry_run(client: &Client, mut object: Object) -> anyhow::Result<Option<S
             return Ok(Some(status.clone()));
         }
     }
+}
+
+/// Whether the target has not judged the object at all, as when a webhook is down.
+fn is_no_verdict(status: &Status) -> bool {
+    matches!(status.code, 401 | 429 | 500..)
 }
 
 /// Whether a refusal is neither a passing one, nor about a missing account or class.
@@ -150,7 +169,6 @@ mod tests {
                 false,
             ),
             (409, "already exists", "", false, false),
-            (429, "too many requests", "", false, false),
         ] {
             let details = json!({"causes": [{"field": field}]});
             let status = json!({"code": code, "message": message, "details": details});
@@ -158,6 +176,7 @@ mod tests {
 
             assert_eq!(is_lasting(&status), lasting, "{message}");
             assert_eq!(is_invalid_anywhere(&status), anywhere, "{message}");
+            assert!(!is_no_verdict(&status), "{message}");
         }
     }
 }
