@@ -447,12 +447,10 @@ fn token_error(
     };
 
     // Otherwise a node could act as the pod towards any service that trusts the cluster's tokens.
-    (!mounts_token(pod, audience) && !driver_audiences.iter().any(|wanted| wanted == audience)).then(|| {
-        format!(
-            "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this \
-             audience",
-            of_node(node)
-        )
+    let is_wanted = mounts_token(pod, audience) || driver_audiences.iter().any(|it| it == audience);
+    (!is_wanted).then(|| {
+        let agent = of_node(node);
+        format!("{agent} is not authorized to request tokens for audience {audience:?}")
     })
 }
 

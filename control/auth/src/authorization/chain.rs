@@ -107,6 +107,7 @@ pub fn read(text: &str) -> Result<Vec<Authorizer>, String> {
     let versions = [
         "apiserver.config.k8s.io/v1",
         "apiserver.config.k8s.io/v1beta1",
+        "apiserver.config.k8s.io/v1alpha1",
     ];
     if kind != "AuthorizationConfiguration" || !versions.contains(&api_version.as_str()) {
         return Err(format!(
@@ -314,6 +315,18 @@ authorizers:
 - {type: Node, name: node}
 - {type: RBAC, name: rbac}
 ";
+
+    #[test]
+    fn the_versions_of_upstream_are_read() {
+        let of = |version: &str| read(&FILE.replace("k8s.io/v1", &format!("k8s.io/{version}")));
+
+        assert!(
+            ["v1", "v1beta1", "v1alpha1"]
+                .iter()
+                .all(|it| of(it).is_ok())
+        );
+        assert!(of("v2").is_err());
+    }
 
     #[test]
     fn a_false_condition_outweighs_a_failing_one() {

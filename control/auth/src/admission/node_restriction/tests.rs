@@ -312,7 +312,7 @@ fn agents_get_only_tokens_that_their_pods_mount() {
                 json!({"audiences": ["bank"], "boundObjectRef": bound}),
                 Some(POD),
             ),
-            "audience \"bank\" not found",
+            "not authorized to request tokens for audience \"bank\"",
         ),
         (
             asked(
