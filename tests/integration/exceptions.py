@@ -1,10 +1,11 @@
 """Reads exceptions.txt, which gives the reason for each test that does not pass."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from failures import Pin
 from outcome import Verdict
 
 
@@ -28,6 +29,8 @@ class Entry:
     test: str
     # A regular expression. If there is one, the exception is only for these subtests.
     subtests: str
+    # The tests of one line share it.
+    pin: Pin = field(compare=False)
 
     def matches(self, package: str, test: str) -> bool:
         return fnmatchcase(package, self.package) and fnmatchcase(test, self.test)
@@ -46,8 +49,13 @@ def read() -> list[Entry]:
 
         if not line.startswith(" "):
             kind, reason = line.split(": ", 1)
+        elif line.startswith("    in: "):
+            entries[-1].pin.subtests = line.removeprefix("    in: ")
+        elif line.startswith("    with: "):
+            entries[-1].pin.messages += (line.removeprefix("    with: "),)
         else:
             package, *tests = line.split()
+            pin = Pin()
             for test, _, subtests in (test.partition("/") for test in tests):
-                entries.append(Entry(Kind(kind), reason, package, test, subtests))
+                entries.append(Entry(Kind(kind), reason, package, test, subtests, pin))
     return entries

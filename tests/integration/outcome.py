@@ -23,6 +23,8 @@ class Verdict(Enum):
     FAILED = "FAILED"
     # No entry of the list expects this verdict, and the test is not repeated.
     PANICKED = "PANICKED"
+    # It is listed as failing, but has failed in another way. No entry expects this verdict either.
+    UNPINNED = "UNPINNED"
     # It passed, but a shim could not make one of its assertions.
     PARTIAL = "partial"
     NOT_RUN = "not-run"

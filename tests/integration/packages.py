@@ -29,6 +29,11 @@ class Package:
         """The tests that do not compile against the shims, with the compiler's complaints."""
         return json.loads(self.program.with_suffix(".json").read_text())
 
+    def source_line(self, file: str, number: int) -> str:
+        """Empty for a file of another package."""
+        source = self.sources / file
+        return source.read_text().splitlines()[number - 1] if source.exists() else ""
+
 
 def find(module: Path) -> list[Package]:
     """Downloads upstream's modules if need be."""

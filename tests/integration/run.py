@@ -11,6 +11,7 @@ from pathlib import Path
 
 sys.path += [str(Path(__file__).resolve().parent.parent / name) for name in ["harness", "conformance"]]
 import exceptions
+import failures
 import outcome
 import packages
 import upstream
@@ -29,6 +30,10 @@ class Test:
     exception: exceptions.Entry | None
     depends_on_timing: bool
     result: Outcome | None = None
+    attempts: int = 0
+
+    def is_difference(self) -> bool:
+        return self.exception is not None and self.exception.kind == exceptions.Kind.DIFFERENCE
 
     def expected(self) -> Verdict:
         return self.exception.expected() if self.exception else Verdict.PASSED
@@ -98,9 +103,17 @@ def select(found: list[packages.Package], options: argparse.Namespace) -> list[T
 
 def run(test: Test, options: argparse.Namespace) -> None:
     start = time.monotonic()
-    log = options.out / test.package.name / f"{test.name}.log"
+    test.attempts += 1
+    suffix = f".{test.attempts}" if test.attempts > 1 else ""
+    log = options.out / test.package.name / f"{test.name}{suffix}.log"
+
     skipped_subtests = test.exception.subtests if test.exception else ""
     test.result = outcome.run(test.package, test.name, skipped_subtests, options.program.resolve(), log)
+    if test.result.verdict == test.expected() == Verdict.FAILED:
+        text = log.read_text(errors="replace")
+        if unpinned := failures.unpinned(text, test.exception.pin, test.package.source_line):
+            test.result = Outcome(Verdict.UNPINNED, unpinned[0])
+
     print(f"{test} {time.monotonic() - start:.0f}s\n", end="", flush=True)
 
 
@@ -110,9 +123,14 @@ def judge(tests: list[Test], is_whole: bool) -> bool:
     for test in unexpected:
         print(f"unexpected: {test}")
 
+    for kind, count in Counter(test.exception.kind for test in tests if test.exception).items():
+        print(f"listed as {kind.value}: {count}")
+    for test in (test for test in tests if test.attempts > 1):
+        print(f"{test.attempts} attempts: {test}")
+
     counts = Counter(test.result.verdict for test in tests)
-    passed = counts[Verdict.PASSED]
-    ran = passed + counts[Verdict.FAILED] + counts[Verdict.PANICKED]
+    ran = len(tests) - counts[Verdict.PARTIAL] - counts[Verdict.NOT_RUN]
+    passed = sum(test.result.verdict == Verdict.PASSED and not test.is_difference() for test in tests)
     print(f"{passed} of {ran} pass. Not counted: {counts[Verdict.PARTIAL]} partial, {counts[Verdict.NOT_RUN]} not run.")
 
     if is_whole and (ran < RUN_MIN or passed < PASSED_SHARE_MIN * ran):
