@@ -1,6 +1,6 @@
 """Plays generated stories on Kubernetes' control plane and on Kontiki, and compares the objects after each step.
 
-`cargo xtask controller-test` starts it. allowed.py lists what may differ.
+`cargo xtask controller-test` starts it. allowed.py and excuses.py list what may differ.
 """
 
 import argparse
@@ -9,10 +9,11 @@ import random
 import signal
 import sys
 import tempfile
-from collections import defaultdict
+from collections import Counter, defaultdict
 from pathlib import Path
 
 import allowed
+import excuses
 import recording
 import sides
 import stories
@@ -21,6 +22,10 @@ import stories
 REPEATS = 4
 # A recorded state is certain to come, so only a failure waits this long.
 REPLAY_TIMEOUT_S = 120
+# The shares of the stories that one excuse, and all together, may end. A shorter run gets the allowance of a hundred.
+EXCUSE_SHARE_MAX = 0.03
+EXCUSED_SHARE_MAX = 0.06
+STORIES_MIN = 100
 AGREE = "agree"
 DIFFER = "differ"
 
@@ -58,10 +63,12 @@ class Outcome:
         self.states = ours[story["namespace"]]
         self.steps = story["steps"][: len(self.states)]
 
-        expected = theirs[story["namespace"]]
-        self.differences = allowed.differences(expected[len(self.states) - 1], self.states[-1])
+        *_, before, last = [[], *self.states]
+        expected = theirs[story["namespace"]][len(self.states) - 1]
+        self.last_step = excuses.Step(story["theme"], self.steps, before, expected, last)
+        self.differences = self.last_step.found()
         self.symptoms = frozenset((title.split()[0], fact) for title, fact, *_ in self.differences)
-        self.verdict = (allowed.excuse(story, expected, self.states) or DIFFER) if self.differences else AGREE
+        self.verdict = (excuses.excuse(self.last_step) or DIFFER) if self.differences else AGREE
 
     def show(self):
         print(f"\n--seed {self.story['seed']} --count 1")
@@ -84,12 +91,27 @@ def compare(options):
     outcomes = on_both([stories.story(options.seed + at) for at in range(options.count)], options)
     look_for_races(differing(outcomes), options)
     report(outcomes)
+    excesses = frequent_excuses([outcome.verdict for outcome in outcomes])
+    for excess in excesses:
+        print(f"too many stories are excused: {excess}")
 
     distinct = {outcome.symptoms: outcome for outcome in differing(outcomes)}
     for outcome in list(distinct.values())[: options.shrink]:
         print(f"\n==> shrinking story {outcome.story['seed']}")
         shrink(outcome, options).show()
-    return bool(distinct)
+    return bool(distinct or excesses)
+
+
+def frequent_excuses(verdicts):
+    """A fault that only makes an excused case more frequent would otherwise pass."""
+    counts = Counter(verdict for verdict in verdicts if verdict not in [AGREE, DIFFER])
+    played = max(len(verdicts), STORIES_MIN)
+
+    frequent = [name for name, count in counts.items() if count > EXCUSE_SHARE_MAX * played]
+    excesses = [f"over {EXCUSE_SHARE_MAX:.0%} by {name}" for name in frequent]
+    if counts.total() > EXCUSED_SHARE_MAX * played:
+        excesses.append(f"over {EXCUSED_SHARE_MAX:.0%} in all")
+    return excesses
 
 
 def on_both(told, options):
@@ -144,7 +166,9 @@ def report(outcomes):
         outcome.show()
 
     steps = sum(len(outcome.steps) for outcome in outcomes)
-    print(f"\n{len(seeds.pop(AGREE, []))} of {len(outcomes)} stories agree; {steps} steps were compared", flush=True)
+    told = sum(len(outcome.story["steps"]) for outcome in outcomes)
+    agreed = len(seeds.pop(AGREE, []))
+    print(f"\n{agreed} of {len(outcomes)} stories agree; {steps} of {told} steps were compared", flush=True)
     for verdict, some in sorted(seeds.items()):
         print(f"{verdict}: {len(some)} {some}", flush=True)
 

@@ -13,6 +13,8 @@ QUIET_S = 3
 # A state that is as expected must last this long.
 STEADY_S = 1.5
 RESTLESS_S = 60
+# The longest backoff of a pod that the scheduler cannot place.
+BACKOFF_S = 10
 
 
 def record(cluster, story, patience=1):
@@ -78,6 +80,10 @@ def follow(cluster, story, expected, timeout_s=15):
         before = objects
         if allowed.differences(theirs, ours):
             break
+
+        # Among pods that are still in backoff, the order of their retries counts instead of their priorities.
+        if sum(facts.get("PodScheduled") == "False Unschedulable" for _, facts in ours) > 1:
+            next(passed_s for passed_s in cluster.clock() if passed_s > BACKOFF_S)
     return states
 
 

@@ -22,12 +22,7 @@ STORIES_AT_ONCE = 100
 STORIES_PER_CLUSTER = 250
 # Simulated nodes send no heartbeats.
 NODE_GRACE_S = 86400
-# On by default since 1.35.
-GATES = "--feature-gates=DeploymentReplicaSetTerminatingReplicas=true"
-FLAGS = {
-    "kube-apiserver": GATES,
-    "kube-controller-manager": f"{GATES} --node-monitor-grace-period={NODE_GRACE_S}s --pvclaimbinder-sync-period=3s",
-}
+FLAGS = {"kube-controller-manager": f"--node-monitor-grace-period={NODE_GRACE_S}s --pvclaimbinder-sync-period=3s"}
 
 
 def on_kubernetes(stories, kept, patience=1):
