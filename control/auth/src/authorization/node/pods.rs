@@ -5,8 +5,7 @@
 
 use std::collections::HashMap;
 
-use kontiki_kinds::catalog::core::pod::{claim_name, is_mirror};
-use kontiki_kinds::catalog::json_fields::text;
+use kontiki_kinds::catalog::core::pod::{claim_name, is_mirror, secrets_of_volume};
 use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
@@ -174,27 +173,10 @@ fn resource_claims(pod: core_v1::Pod<'_>) -> impl Iterator<Item = &str> {
         .chain([extended.resource_claim_name()])
 }
 
-/// Paths of secret names in volumes.
-const SECRETS_OF_VOLUMES: [&str; 10] = [
-    "/secret/secretName",
-    "/azureFile/secretName",
-    "/cephfs/secretRef/name",
-    "/cinder/secretRef/name",
-    "/csi/nodePublishSecretRef/name",
-    "/flexVolume/secretRef/name",
-    "/iscsi/secretRef/name",
-    "/rbd/secretRef/name",
-    "/scaleIO/secretRef/name",
-    "/storageos/secretRef/name",
-];
-
 fn volume_references(volume: core_v1::Volume<'_>, pod: &str, add: &mut impl FnMut(Referent, &str)) {
-    SECRETS_OF_VOLUMES
-        .iter()
-        .for_each(|path| add(Referent::Secret, text(volume.json(), path)));
+    secrets_of_volume(volume).for_each(|name| add(Referent::Secret, name));
     add(Referent::ConfigMap, volume.config_map().name());
     for source in volume.projected().sources() {
-        add(Referent::Secret, source.secret().name());
         add(Referent::ConfigMap, source.config_map().name());
     }
     if let Some(claim) = claim_name(pod, volume) {

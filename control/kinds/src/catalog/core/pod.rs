@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use crate::catalog::json_fields::keep_field;
 use crate::catalog::{Column, Context, Strategy, json_fields};
 
-pub(crate) mod apparmor;
+pub(crate) mod annotations;
+mod apparmor;
 pub mod binding;
 pub(crate) mod defaults;
 mod ephemeral;
@@ -44,6 +45,27 @@ pub fn claim_name(pod: &str, volume: core_v1::Volume<'_>) -> Option<String> {
         None if volume.ephemeral().is_present() => Some(format!("{pod}-{}", volume.name())),
         None => None,
     }
+}
+
+/// The names of the secrets that a volume refers to.
+pub fn secrets_of_volume(volume: core_v1::Volume<'_>) -> impl Iterator<Item = &str> {
+    let own = [
+        volume.secret().secret_name(),
+        volume.azure_file().secret_name(),
+        volume.cephfs().secret_ref().name(),
+        volume.cinder().secret_ref().name(),
+        volume.csi().node_publish_secret_ref().name(),
+        volume.flex_volume().secret_ref().name(),
+        volume.iscsi().secret_ref().name(),
+        volume.rbd().secret_ref().name(),
+        volume.scale_io().secret_ref().name(),
+        volume.storageos().secret_ref().name(),
+    ];
+    let sources = volume.projected().sources().iter();
+    let projected = sources.map(|source| source.secret().name());
+    own.into_iter()
+        .chain(projected)
+        .filter(|name| !name.is_empty())
 }
 
 #[derive(Debug)]
@@ -189,8 +211,7 @@ impl Strategy for Pod {
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let [new, old] = [new, old].map(core_v1::Pod::of);
         let mut errors = validate::pod_update(new, old);
-        errors.extend(validate::mirror_change(new, old));
-        errors.extend(apparmor::changes(new, old));
+        errors.extend(annotations::changes(new, old));
         errors
     }
 
@@ -207,6 +228,7 @@ impl Strategy for Pod {
             "resize" => resize::validate_change(new, old),
             _ => {
                 let mut errors = validate::pod_status(new.status());
+                errors.extend(annotations::changes(new, old));
                 errors.extend(crate::catalog::checks::introduced(
                     validate::claim_statuses,
                     new.json(),

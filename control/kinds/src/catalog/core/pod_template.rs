@@ -61,6 +61,7 @@ pub(crate) fn validate(
         }
     }
 
+    errors.extend(pod::annotations::template(template, path));
     pod::validate::pod_spec(template.spec(), &format!("{path}.spec"), errors);
     if !template.spec().ephemeral_containers().is_empty() {
         let detail = "ephemeral containers not allowed in pod template";
@@ -106,9 +107,10 @@ pub(crate) fn not_selected(template: core_v1::PodTemplateSpec<'_>) -> FieldError
 
 /// Returns the warnings about the template at `path`.
 pub(crate) fn warnings(template: core_v1::PodTemplateSpec<'_>, path: &str) -> Vec<String> {
-    let annotations = pod::apparmor::annotations(core_v1::Pod::of(template.json()))
+    // Only a stored template gets this far with such errors.
+    let annotations = pod::annotations::template(template, path)
         .into_iter()
-        .map(|error| format!("{path}.{}: {}", error.field, error.message));
+        .map(|error| format!("{}: {}", error.field, error.message));
 
     let spec = template.spec();
     let path = format!("{path}.spec");

@@ -7,28 +7,44 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
-use serde_json::json;
+use serde_json::{Value, json};
 
 const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 /// A stored template may break the rules, and its pods must still be replaced. So the pods of
-/// controllers are exempt, and templates get warnings.
+/// controllers are exempt.
 pub(super) fn new_pod(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
     let mut owners = pod.metadata().owner_references().iter();
     if owners.any(|owner| owner.controller() == Some(true)) {
         return Vec::new();
     }
-    annotations(pod)
+
+    // The annotation of a container takes precedence over the pod's field.
+    let inherited = core_v1::AppArmorProfile::of(&Value::Null);
+    annotations(pod, inherited, "metadata.annotations", "spec")
 }
 
-/// Each annotation must name a container and a profile, and agree with the container's field.
-pub(crate) fn annotations(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
+/// Validates the template at `path`, where annotations must also agree with the pod's field.
+pub(super) fn template(pod: core_v1::Pod<'_>, path: &str) -> Vec<FieldError> {
+    let inherited = pod.spec().security_context().app_armor_profile();
+    let spec_path = format!("{path}.spec");
+    annotations(pod, inherited, &format!("{path}.annotations"), &spec_path)
+}
+
+/// Each annotation must name a container and a profile, and agree with the container's field, or
+/// else with the `inherited` one.
+fn annotations<'a>(
+    pod: core_v1::Pod<'a>,
+    inherited: core_v1::AppArmorProfile<'a>,
+    path: &str,
+    spec_path: &str,
+) -> Vec<FieldError> {
     let all = pod.metadata().annotations().iter();
     let mut profiles: BTreeMap<_, _> = all
         .filter_map(|(key, profile)| Some((key.strip_prefix(PREFIX)?, profile)))
         .collect();
     let invalid = |name: &str, value: &str, detail: &str| {
-        let path = format!("metadata.annotations[{PREFIX}{name}]");
+        let path = format!("{path}[{PREFIX}{name}]");
         FieldError::invalid(path, &json!(value), detail)
     };
 
@@ -48,8 +64,9 @@ pub(crate) fn annotations(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
     ] {
         for (index, container) in containers.iter().enumerate() {
             if let Some(profile) = profiles.remove(container.name()) {
-                let path = format!("spec.{list}[{index}]");
-                errors.extend(mismatch(profile, container, &path));
+                let path = format!("{spec_path}.{list}[{index}]");
+                let own = container.security_context().app_armor_profile();
+                errors.extend(mismatch(profile, own.present().unwrap_or(inherited), &path));
             }
         }
     }
@@ -60,8 +77,11 @@ pub(crate) fn annotations(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
     errors
 }
 
-fn mismatch(annotation: &str, container: core_v1::Container<'_>, path: &str) -> Option<FieldError> {
-    let profile = container.security_context().app_armor_profile();
+fn mismatch(
+    annotation: &str,
+    profile: core_v1::AppArmorProfile<'_>,
+    path: &str,
+) -> Option<FieldError> {
     let local = annotation.strip_prefix("localhost/");
     let (field, what) = match profile.type_() {
         "Unconfined" if annotation != "unconfined" => ("type", "type"),
@@ -99,10 +119,11 @@ pub(super) fn changes<'a>(new: core_v1::Pod<'a>, old: core_v1::Pod<'a>) -> Vec<F
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::catalog::testing::{invalid, lines};
     use crate::catalog::{Target, kind};
 
     #[test]
-    fn bad_annotations_are_refused_only_in_new_pods_without_a_controller() {
+    fn bad_annotations_are_refused_in_templates_and_in_new_pods_without_a_controller() {
         let pods = &kind("", "pods").strategy;
         let templates = &kind("", "podtemplates").strategy;
         let context = json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": "a"}});
@@ -123,11 +144,25 @@ mod tests {
         ] {
             let mut pod = annotated(name, profile);
             assert!(pods.validate_create(&pod)[0].message.contains(expected));
-            assert!(templates.warnings(&json!({"template": pod}))[0].contains(expected));
+            let template = json!({"template": pod});
+            assert!(lines(&templates.validate(&template)).contains(expected));
+            assert!(templates.warnings(&template)[0].contains(expected));
             assert_eq!(pods.validate_change(&pod, &pod, Target::Main), []);
 
             pod["metadata"]["ownerReferences"] = json!([{"controller": true}]);
             assert_eq!(pods.validate_create(&pod), []);
         }
+    }
+
+    #[test]
+    fn only_in_a_template_must_an_annotation_agree_with_the_field_of_the_pod() {
+        let pod = format!(
+            "{{metadata: {{annotations: {{{PREFIX}c: unconfined}}}}, spec: {{containers: [{{name: c,
+              image: i}}], securityContext: {{appArmorProfile: {{type: RuntimeDefault}}}}}}}}"
+        );
+        assert_eq!(invalid(kind("", "pods"), &pod), "");
+
+        let errors = invalid(kind("", "podtemplates"), &format!("{{template: {pod}}}"));
+        assert!(errors.ends_with("and field must match"), "{errors}");
     }
 }

@@ -7,7 +7,7 @@ use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{core_v1, metadata};
 use serde_json::{Value, json};
 
-use super::{apparmor, claim_name, validate};
+use super::{annotations, claim_name};
 use crate::catalog::{Context, json_fields};
 
 /// Assigns the pod to the node of the binding, merges the binding's labels and annotations, and
@@ -115,14 +115,14 @@ fn check_annotations(pod: core_v1::Pod<'_>, binding: core_v1::Binding<'_>) -> Re
         return Ok(());
     }
 
-    let mut merged = json!({"metadata": {"annotations": {}}});
+    let node = binding.target().name();
+    let mut merged = json!({"metadata": {"annotations": {}}, "spec": {"nodeName": node}});
     for annotations in [pod.metadata().annotations(), added] {
         merge(&mut merged["metadata"], "annotations", annotations.json());
     }
     let merged = core_v1::Pod::of(&merged);
 
-    let mut errors = apparmor::changes(merged, pod);
-    errors.extend(validate::mirror_change(merged, pod));
+    let errors = annotations::changes(merged, pod);
     if errors.is_empty() {
         Ok(())
     } else {

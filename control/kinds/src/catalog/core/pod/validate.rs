@@ -32,7 +32,7 @@ pub(crate) use claims::claim_statuses;
 pub(crate) use new_pods::new_pod_spec;
 pub(crate) use placement::{node_selector, tolerations};
 pub(crate) use volume_plugins::persistent_iscsi;
-pub(crate) use volumes::volume_source;
+pub(crate) use volumes::{relative_path, volume_source};
 
 const UPDATE_RULE: &str = "pod updates may not change fields other than `spec.containers[*].image`,\
     `spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),\
@@ -166,7 +166,7 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
 /// Validates what only has to hold for new pods.
 pub(crate) fn pod_create(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
     let mut errors = new_pod_spec(pod.spec(), "spec");
-    errors.extend(super::apparmor::new_pod(pod));
+    errors.extend(super::annotations::new_pod(pod));
 
     if !pod.spec().node_name().is_empty() && !pod.spec().scheduling_gates().is_empty() {
         let detail = "cannot be set until all schedulingGates have been cleared";
@@ -291,16 +291,6 @@ pub(crate) fn pod_update(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> Vec<Fi
         ));
     }
     errors
-}
-
-pub(super) fn mirror_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> Option<FieldError> {
-    let detail = match old.metadata().annotations().get(super::MIRROR) {
-        kept if kept == new.metadata().annotations().get(super::MIRROR) => return None,
-        Some(_) => "may not remove or update mirror pod annotation",
-        None => "may not add mirror pod annotation",
-    };
-    let path = format!("metadata.annotations[{}]", super::MIRROR);
-    Some(FieldError::forbidden(path, detail))
 }
 
 /// The old spec, with all permitted changes applied.

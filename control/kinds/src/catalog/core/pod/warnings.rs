@@ -7,9 +7,42 @@ use std::collections::{HashMap, HashSet};
 use super::{overlaps, unserved};
 use crate::limits;
 
+/// Labels of nodes, each with the release that has deprecated it and what to use instead.
+const DEPRECATED_LABELS: [(&str, &str, &str); 8] = [
+    ("beta.kubernetes.io/arch", "1.14", r#""kubernetes.io/arch""#),
+    ("beta.kubernetes.io/os", "1.14", r#""kubernetes.io/os""#),
+    (
+        "failure-domain.beta.kubernetes.io/region",
+        "1.17",
+        r#""topology.kubernetes.io/region""#,
+    ),
+    (
+        "failure-domain.beta.kubernetes.io/zone",
+        "1.17",
+        r#""topology.kubernetes.io/zone""#,
+    ),
+    (
+        "beta.kubernetes.io/instance-type",
+        "1.17",
+        r#""node.kubernetes.io/instance-type""#,
+    ),
+    ("app.kubernetes.io/created-by", "1.9", ""),
+    (
+        "scheduler.alpha.kubernetes.io/preferAvoidPods",
+        "1.22",
+        "Taints and Tolerations",
+    ),
+    (
+        "node-role.kubernetes.io/master",
+        "1.20",
+        r#""node-role.kubernetes.io/control-plane""#,
+    ),
+];
+
 /// Returns the warnings about the pod spec at `path`, in upstream's words.
 pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str) -> Vec<String> {
     let mut warnings = Vec::new();
+    node_labels(spec, path, &mut warnings);
     selectors(spec, path, &mut warnings);
     overlaps::warn(spec, &mut warnings);
 
@@ -57,6 +90,57 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str) -> Vec<String> {
         warnings.push(format!("{path}.terminationGracePeriodSeconds: {why}"));
     }
     warnings
+}
+
+fn node_labels(spec: core_v1::PodSpec<'_>, path: &str, warnings: &mut Vec<String>) {
+    for key in spec.node_selector().keys() {
+        if let Some(why) = deprecation(key) {
+            warnings.push(format!("{path}.nodeSelector[{key}]: {why}"));
+        }
+    }
+
+    let affinity = spec.affinity().node_affinity();
+    let required = affinity.required_during_scheduling_ignored_during_execution();
+    for (index, term) in required.node_selector_terms().iter().enumerate() {
+        let field = "requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
+        let path = format!("{path}.affinity.nodeAffinity.{field}[{index}]");
+        labels_of_term(term, &path, warnings);
+    }
+
+    let preferred = affinity.preferred_during_scheduling_ignored_during_execution();
+    for (index, rule) in preferred.iter().enumerate() {
+        let field = "preferredDuringSchedulingIgnoredDuringExecution";
+        let path = format!("{path}.affinity.nodeAffinity.{field}[{index}].preference");
+        labels_of_term(rule.preference(), &path, warnings);
+    }
+
+    for (index, rule) in spec.topology_spread_constraints().iter().enumerate() {
+        let key = rule.topology_key();
+        if let Some(why) = deprecation(key) {
+            let path = format!("{path}.topologySpreadConstraints[{index}].topologyKey");
+            warnings.push(format!("{path}: {key} is {why}"));
+        }
+    }
+}
+
+fn labels_of_term(term: core_v1::NodeSelectorTerm<'_>, path: &str, warnings: &mut Vec<String>) {
+    for (index, expression) in term.match_expressions().iter().enumerate() {
+        let key = expression.key();
+        if let Some(why) = deprecation(key) {
+            warnings.push(format!(
+                "{path}.matchExpressions[{index}].key: {key} is {why}"
+            ));
+        }
+    }
+}
+
+fn deprecation(label: &str) -> Option<String> {
+    let (_, release, successor) = DEPRECATED_LABELS.iter().find(|(key, ..)| *key == label)?;
+    Some(if successor.is_empty() {
+        format!("deprecated since v{release}")
+    } else {
+        format!("deprecated since v{release}; use {successor} instead")
+    })
 }
 
 /// Rules without a selector are about no pod.
@@ -184,5 +268,24 @@ mod tests {
             spec.containers[1].ports[1]: overlapping port definition with spec.containers[0].ports[1]
             spec.volumes[0].flocker has no effect yet: Kubernetes has retired the driver of this type, and the pod does not start"#]]
         .assert_eq(&kind("", "pods").strategy.warnings(&pod).join("\n"));
+    }
+
+    #[test]
+    fn an_update_warns_of_the_deprecated_node_labels_in_the_new_template() {
+        let old = object("{spec: {template: {spec: {}}}}");
+        let new = object(
+            "{spec: {template: {spec: {nodeSelector: {beta.kubernetes.io/os: linux, kubernetes.io/os: linux},
+              affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [
+                {preference: {matchExpressions: [{key: app.kubernetes.io/created-by}]}}]}},
+              topologySpreadConstraints: [{topologyKey: beta.kubernetes.io/arch, labelSelector: {}}]}}}}",
+        );
+        let controllers = &kind("", "replicationcontrollers").strategy;
+
+        expect![[r#"
+            spec.template.spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use "kubernetes.io/os" instead
+            spec.template.spec.affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].preference.matchExpressions[0].key: app.kubernetes.io/created-by is deprecated since v1.9
+            spec.template.spec.topologySpreadConstraints[0].topologyKey: beta.kubernetes.io/arch is deprecated since v1.14; use "kubernetes.io/arch" instead"#]]
+        .assert_eq(&controllers.update_warnings(&new, &old).join("\n"));
+        assert!(controllers.update_warnings(&old, &new).is_empty());
     }
 }

@@ -339,7 +339,7 @@ pub(super) fn unreserved_path(file: &str, path: impl Display, errors: &mut Vec<F
 }
 
 /// Paths inside a volume must be relative and must not contain `..`.
-pub(super) fn relative_path(text: &str, path: impl Display, errors: &mut Vec<FieldError>) {
+pub(crate) fn relative_path(text: &str, path: impl Display, errors: &mut Vec<FieldError>) {
     if text.starts_with('/') {
         errors.push(FieldError::invalid(
             path.to_string(),
