@@ -476,4 +476,12 @@ mod tests {
             "403 persistentvolumeclaims \"c\" is forbidden: maximum storage usage per PersistentVolumeClaim is 2Gi, but request is 5Gi"
         );
     }
+
+    #[test]
+    fn the_huge_pages_of_a_whole_pod_count() {
+        let cluster = cluster("{type: Pod, max: {hugepages-2Mi: 4Mi}}");
+        let pod = "spec: {resources: {limits: {hugepages-2Mi: 8Mi}},
+                   containers: [{name: a, resources: {limits: {hugepages-2Mi: 2Mi}}}]}";
+        assert!(admitted(&LimitRanger, &cluster, "pods", pod).ends_with("but limit is 8Mi"));
+    }
 }

@@ -1,5 +1,7 @@
 //! PodResizeValidator: rejects a resize that the pod's node can never grant.
 
+use std::collections::BTreeMap;
+
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::core_v1;
@@ -53,6 +55,12 @@ impl Plugin for PodResizeValidator {
             return Err(with_cause(write.forbidden(&why), "UnsupportedPlatform"));
         }
 
+        // A pod may be larger than what is left of its node, and still change its limits.
+        let before = write.old.map(|old| requests(core_v1::Pod::of(old).spec()));
+        if before == Some(requests(pod.spec())) {
+            return Ok(());
+        }
+
         let mut requested = of_pod(pod.spec(), Requirement::Requests);
         add(&mut requested, &amounts(pod.spec().overhead()));
         let allocatable = amounts(node.status().allocatable());
@@ -77,6 +85,18 @@ impl Plugin for PodResizeValidator {
         );
         Err(with_cause(write.forbidden(&why), "NodeCapacity"))
     }
+}
+
+/// The requests of each container, and of the pod itself.
+fn requests(spec: core_v1::PodSpec<'_>) -> Vec<BTreeMap<String, i128>> {
+    let nanos = |resources: core_v1::ResourceRequirements<'_>| {
+        let requests = amounts(resources.requests()).into_iter();
+        requests.map(|(name, it)| (name, it.nanos)).collect()
+    };
+
+    let containers = spec.init_containers().iter().chain(spec.containers());
+    let all = containers.map(|container| container.resources());
+    all.chain([spec.resources()]).map(nanos).collect()
 }
 
 fn with_cause(mut error: ApiError, reason: &str) -> ApiError {
@@ -119,5 +139,24 @@ mod tests {
         expect![[r#"403 pods "p" is forbidden: node didn't have enough allocatable resources: cpu, requested: 2001, allocatable: 2000"#]].assert_eq(&resize("one", "2001m"));
         expect![[r#"403 pods "p" is forbidden: node "gone" not found"#]]
             .assert_eq(&resize("gone", "2"));
+    }
+
+    #[test]
+    fn a_resize_of_limits_is_not_compared_with_the_node() {
+        let node = "{metadata: {name: one}, status: {allocatable: {cpu: 1}}}";
+        let pod = |limit: u32| {
+            format!(
+                "spec: {{nodeName: one, containers: [{{name: a,
+                  resources: {{requests: {{cpu: 2}}, limits: {{cpu: {limit}}}}}}}]}}"
+            )
+        };
+
+        let answer = resized(
+            &PodResizeValidator,
+            &Cluster::with("nodes", node),
+            &pod(2),
+            &pod(3),
+        );
+        assert!(answer.starts_with("spec:"), "{answer}");
     }
 }

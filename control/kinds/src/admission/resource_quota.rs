@@ -441,4 +441,19 @@ mod tests {
         expect![[r#"403 services "s" is forbidden: exceeded quota: q, requested: services.loadbalancers=1, used: services.loadbalancers=0, limited: services.loadbalancers=0"#]]
             .assert_eq(&update("LoadBalancer"));
     }
+
+    #[test]
+    fn pod_level_resources_stand_in_only_for_the_same_resource() {
+        let cluster = quota("hard: {requests.cpu: 1, limits.memory: 1Gi}");
+        let answer = |container: &str| {
+            let pod = format!(
+                "{{metadata: {{name: p}}, spec: {{resources: {{requests: {{cpu: 1}}}},
+                  containers: [{{name: a, resources: {container}}}]}}}}"
+            );
+            admitted(&ResourceQuota, &cluster, "pods", &pod)
+        };
+
+        assert!(answer("{}").ends_with("must specify limits.memory for: a"));
+        assert!(answer("{limits: {memory: 1Gi}}").starts_with("metadata:"));
+    }
 }

@@ -13,6 +13,8 @@ use crate::catalog::pod_resources::amounts;
 
 const CLASSES: (&str, &str) = ("node.k8s.io", "runtimeclasses");
 const MISMATCH: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
+const UNDEFINED: &str =
+    "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
 
 #[derive(Debug)]
 pub struct RuntimeClass;
@@ -65,11 +67,9 @@ impl Plugin for RuntimeClass {
         let class = class_of(write, pod, view)?.unwrap_or_default();
         let wanted = node_v1::RuntimeClass::of(&class).overhead().pod_fixed();
         let given = pod.spec().overhead();
-        match (wanted.is_present(), given.is_present()) {
-        (false, true) => Err(write.forbidden(
-        "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
-        )),
-            (true, _) if amounts(wanted) != amounts(given) => Err(write.forbidden(MISMATCH)),
+        match (wanted.is_empty(), given.is_empty()) {
+            (true, false) => Err(write.forbidden(UNDEFINED)),
+            (false, _) if amounts(wanted) != amounts(given) => Err(write.forbidden(MISMATCH)),
             _ => Ok(()),
         }
     }
@@ -80,7 +80,9 @@ fn class_of(
     pod: core_v1::Pod<'_>,
     view: &dyn View,
 ) -> Result<Option<Arc<Value>>, ApiError> {
-    let Some(name) = pod.spec().runtime_class_name() else {
+    // Validation refuses an empty name.
+    let name = pod.spec().runtime_class_name();
+    let Some(name) = name.filter(|name| !name.is_empty()) else {
         return Ok(None);
     };
     match view.get_shared(CLASSES.0, CLASSES.1, None, name) {
@@ -177,5 +179,19 @@ mod tests {
             .assert_eq(&pod("runtimeClassName: vm, nodeSelector: {vm: 'no'}"));
         expect![[r#"403 pods "p" is forbidden: pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"#]]
             .assert_eq(&pod("overhead: {cpu: 1}"));
+    }
+
+    #[test]
+    fn an_empty_overhead_or_name_is_none() {
+        let cluster = Cluster::with("runtimeclasses", "{metadata: {name: vm}, handler: vm}");
+        for spec in ["runtimeClassName: vm, overhead: {}", "runtimeClassName: ''"] {
+            let answer = admitted(
+                &RuntimeClass,
+                &cluster,
+                "pods",
+                &format!("spec: {{{spec}}}"),
+            );
+            assert!(answer.starts_with("spec:"), "{answer}");
+        }
     }
 }

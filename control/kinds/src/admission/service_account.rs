@@ -1,7 +1,6 @@
 //! ServiceAccount: gives pods an identity, a token for the API, and the account's pull secrets.
 
 use std::collections::HashSet;
-
 use std::sync::Arc;
 
 use kontiki_schema::status::ApiError;
@@ -9,7 +8,7 @@ use kontiki_schema::typed::{self, Items, core_v1};
 use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::catalog::core::pod::is_mirror;
+use crate::catalog::core::pod::{is_mirror, secrets_of_volume};
 use crate::catalog::json_fields::{self, items_mut, object_mut, set_default, set_default_zero};
 
 const DEFAULT_ACCOUNT: &str = "default";
@@ -98,8 +97,14 @@ impl Plugin for ServiceAccount {
         if kontiki_encodings::literal::boolean(enforces) != Some(true) {
             return Ok(());
         }
-        secret_error(spec, core_v1::ServiceAccount::of(&account))
-            .map_or(Ok(()), |why| Err(write.forbidden(&why)))
+
+        let account = core_v1::ServiceAccount::of(&account);
+        let old = write.old.map(|old| core_v1::Pod::of(old).spec());
+        let mut error = secret_error(spec, old, account);
+        if !adds_containers {
+            error = error.or_else(|| pull_secret_error(spec, account));
+        }
+        error.map_or(Ok(()), |why| Err(write.forbidden(&why)))
     }
 }
 
@@ -126,9 +131,12 @@ fn mirror_error(spec: core_v1::PodSpec<'_>) -> Option<&'static str> {
         .volumes()
         .iter()
         .flat_map(|volume| volume.projected().sources());
+    let mut pull_secrets = spec.image_pull_secrets().iter();
+    let pulls_with_secret = pull_secrets.any(|secret| !secret.name().is_empty());
+
     if !spec.service_account_name().is_empty() {
         Some("a mirror pod may not reference service accounts")
-    } else if references_secret(spec.json()) {
+    } else if !secret_uses(spec).is_empty() || pulls_with_secret {
         Some("a mirror pod may not reference secrets")
     } else if sources
         .into_iter()
@@ -140,51 +148,11 @@ fn mirror_error(spec: core_v1::PodSpec<'_>) -> Option<&'static str> {
     }
 }
 
-/// Whether any field of the spec names a secret.
-fn references_secret(value: &Value) -> bool {
-    const FIELDS: [&str; 5] = [
-        "secret",
-        "secretRef",
-        "secretKeyRef",
-        "imagePullSecrets",
-        "nodePublishSecretRef",
-    ];
-    match value {
-        Value::Object(map) => map
-            .iter()
-            .any(|(key, member)| FIELDS.contains(&key.as_str()) || references_secret(member)),
-        Value::Array(items) => items.iter().any(references_secret),
-        _ => false,
-    }
-}
-
-/// Accounts can restrict their pods to the secrets they list.
-fn secret_error(
-    spec: core_v1::PodSpec<'_>,
-    account: core_v1::ServiceAccount<'_>,
-) -> Option<String> {
-    let owner = account.metadata().name();
-    let why = |what: String| {
-        Some(format!(
-            "{what} is not allowed because service account {owner} does not reference that secret"
-        ))
-    };
-    let secrets: HashSet<&str> = account
-        .secrets()
-        .iter()
-        .map(|secret| secret.name())
-        .collect();
-    let allowed_pull_secrets: HashSet<&str> = account
-        .image_pull_secrets()
-        .iter()
-        .map(|secret| secret.name())
-        .collect();
-
+/// The secrets of a pod's volumes and variables, each with what refers to it.
+fn secret_uses(spec: core_v1::PodSpec<'_>) -> Vec<(String, &str)> {
+    let mut uses = Vec::new();
     for volume in spec.volumes() {
-        let name = volume.secret().secret_name();
-        if !name.is_empty() && !secrets.contains(name) {
-            return why(format!("volume with secret.secretName={name:?}"));
-        }
+        uses.extend(secrets_of_volume(volume).map(|name| ("volume with".to_owned(), name)));
     }
 
     let kinds = [
@@ -200,23 +168,52 @@ fn secret_error(
             let what = format!("{what} {}", container.name());
             for variable in container.env() {
                 let name = variable.value_from().secret_key_ref().name();
-                if !name.is_empty() && !secrets.contains(name) {
+                if !name.is_empty() {
                     let variable = variable.name();
-                    return why(format!(
-                        "{what} with envVar {variable} referencing secret.secretName={name:?}"
-                    ));
+                    uses.push((format!("{what} with envVar {variable} referencing"), name));
                 }
             }
             for source in container.env_from() {
                 let name = source.secret_ref().name();
-                if !name.is_empty() && !secrets.contains(name) {
-                    return why(format!(
-                        "{what} with envFrom referencing secret.secretName={name:?}"
-                    ));
+                if !name.is_empty() {
+                    uses.push((format!("{what} with envFrom referencing"), name));
                 }
             }
         }
     }
+    uses
+}
+
+/// Accounts can restrict their pods to the secrets they list. A pod may be older than the
+/// restriction, so the secrets that it has already are allowed too.
+fn secret_error(
+    spec: core_v1::PodSpec<'_>,
+    old: Option<core_v1::PodSpec<'_>>,
+    account: core_v1::ServiceAccount<'_>,
+) -> Option<String> {
+    let listed = account.secrets().iter().map(|secret| secret.name());
+    let kept = old.into_iter().flat_map(secret_uses).map(|(_, name)| name);
+    let allowed: HashSet<&str> = listed.chain(kept).collect();
+
+    let mut uses = secret_uses(spec).into_iter();
+    let (what, name) = uses.find(|(_, name)| !allowed.contains(name))?;
+    let owner = account.metadata().name();
+    Some(format!(
+        "{what} secret.secretName={name:?} is not allowed because service account {owner} does not \
+         reference that secret"
+    ))
+}
+
+fn pull_secret_error(
+    spec: core_v1::PodSpec<'_>,
+    account: core_v1::ServiceAccount<'_>,
+) -> Option<String> {
+    let owner = account.metadata().name();
+    let allowed_pull_secrets: HashSet<&str> = account
+        .image_pull_secrets()
+        .iter()
+        .map(|secret| secret.name())
+        .collect();
 
     let mut pull_secrets = spec
         .image_pull_secrets()
@@ -295,7 +292,7 @@ mod tests {
     use expect_test::expect;
 
     use super::ServiceAccount;
-    use crate::admission::test_cluster::{Cluster, admitted};
+    use crate::admission::test_cluster::{Cluster, admitted, debugged};
 
     fn cluster(account: &str) -> Cluster {
         Cluster::with(
@@ -413,5 +410,48 @@ mod tests {
             answer.contains("does not reference that secret"),
             "{answer}"
         );
+    }
+
+    fn enforcing() -> Cluster {
+        Cluster::with(
+            "serviceaccounts",
+            "{metadata: {name: robot, namespace: team, annotations:
+              {kubernetes.io/enforce-mountable-secrets: 'true'}}, secrets: [{name: listed}]}",
+        )
+    }
+
+    #[test]
+    fn mountable_secrets_are_enforced_in_all_types_of_volumes() {
+        for source in [
+            "projected: {sources: [{secret: {name: NAME}}]}",
+            "csi: {nodePublishSecretRef: {name: NAME}}",
+            "azureFile: {secretName: NAME}",
+        ] {
+            let answer = |name| {
+                let source = source.replace("NAME", name);
+                let pod = format!("spec: {{serviceAccountName: robot, volumes: [{{{source}}}]}}");
+                admitted(&ServiceAccount, &enforcing(), "pods", &pod)
+            };
+            assert!(answer("other").starts_with("403"), "{source}");
+            assert!(!answer("listed").starts_with("403"), "{source}");
+        }
+    }
+
+    #[test]
+    fn a_pod_from_before_the_restriction_takes_a_debug_container_without_new_secrets() {
+        let pod = |debuggers: &str| {
+            format!(
+                "spec: {{serviceAccountName: robot, imagePullSecrets: [{{name: registry}}],
+                  volumes: [{{secret: {{secretName: kept}}}}], ephemeralContainers: [{debuggers}]}}"
+            )
+        };
+        let answer = |secret: &str| {
+            let new = pod(&format!("{{envFrom: [{{secretRef: {{name: {secret}}}}}]}}"));
+            debugged(&ServiceAccount, &enforcing(), &pod(""), &new)
+        };
+
+        assert!(answer("kept").starts_with("spec:"));
+        assert!(answer("listed").starts_with("spec:"));
+        assert!(answer("registry").starts_with("403"));
     }
 }

@@ -89,6 +89,19 @@ pub(crate) fn resized(plugin: &dyn Plugin, cluster: &Cluster, old: &str, new: &s
     run_on(plugin, cluster, "pods", "resize", Some(old), new).0
 }
 
+/// The outcome of a write to a pod's `ephemeralcontainers`.
+pub(crate) fn debugged(plugin: &dyn Plugin, cluster: &Cluster, old: &str, new: &str) -> String {
+    run_on(
+        plugin,
+        cluster,
+        "pods",
+        "ephemeralcontainers",
+        Some(old),
+        new,
+    )
+    .0
+}
+
 /// The warnings of a create, one a line.
 pub(crate) fn warnings(
     plugin: &dyn Plugin,

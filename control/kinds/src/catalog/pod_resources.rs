@@ -105,10 +105,9 @@ fn total(
     list: Requirement,
     of_container: impl Fn(core_v1::Container<'_>) -> Amounts,
 ) -> Amounts {
-    let declared = list
-        .of(spec.resources())
-        .into_iter()
-        .filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
+    let declared = list.of(spec.resources()).into_iter().filter(|(name, _)| {
+        matches!(name.as_str(), "cpu" | "memory") || name.starts_with("hugepages-")
+    });
     let mut sum = peak(spec, of_container);
     sum.extend(declared);
     sum

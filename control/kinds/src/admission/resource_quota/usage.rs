@@ -172,10 +172,9 @@ fn ports(service: core_v1::Service<'_>) -> Amounts {
 
 /// Which limited resources the containers of a pod do not specify, if any.
 pub(super) fn unspecified(spec: core_v1::PodSpec<'_>, limited: &Amounts) -> Option<String> {
-    // Pod-level resources stand in for those of the containers.
-    if spec.resources().is_set() {
-        return None;
-    }
+    // What the pod declares as a whole stands in for the same resource of its containers.
+    let own = spec.resources();
+    let declared = compute(&amounts(own.requests()), &amounts(own.limits()));
 
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for container in spec.containers().iter().chain(spec.init_containers()) {
@@ -184,7 +183,7 @@ pub(super) fn unspecified(spec: core_v1::PodSpec<'_>, limited: &Amounts) -> Opti
         let mandatory = limited
             .keys()
             .map(String::as_str)
-            .filter(|name| MANDATORY.contains(name));
+            .filter(|name| MANDATORY.contains(name) && !declared.contains_key(*name));
         for name in mandatory.filter(|name| !specified.contains_key(*name)) {
             missing.entry(name).or_default().insert(container.name());
         }
