@@ -13,6 +13,7 @@ use crate::catalog::core::pod;
 use crate::catalog::json_fields::{
     keep_field, object_mut, remove, same, set, set_default, set_default_zero,
 };
+use crate::catalog::pod_resources::amounts;
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, checks};
 use crate::catalog::{age_cell, label_selector, name_cell};
 
@@ -93,6 +94,13 @@ impl Strategy for PersistentVolumeClaim {
             "spec",
             &mut errors,
         );
+        errors
+    }
+
+    fn validate_subresource_update(&self, new: &Value, old: &Value, _: &str) -> Vec<FieldError> {
+        let stored = negative_sizes(core_v1::PersistentVolumeClaim::of(old));
+        let mut errors = negative_sizes(core_v1::PersistentVolumeClaim::of(new));
+        errors.retain(|error| !stored.contains(error));
         errors
     }
 
@@ -323,6 +331,21 @@ fn source_reference(
     }
 }
 
+fn negative_sizes(claim: core_v1::PersistentVolumeClaim<'_>) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for (field, sizes) in [
+        ("capacity", claim.status().capacity()),
+        ("allocatedResources", claim.status().allocated_resources()),
+    ] {
+        for (name, size) in amounts(sizes).iter().filter(|(_, size)| size.nanos < 0) {
+            let path = format!("status.{field}[{name}]");
+            let detail = "must be a valid resource quantity";
+            errors.push(FieldError::invalid(path, &json!(size.to_string()), detail));
+        }
+    }
+    errors
+}
+
 /// Storage is counted in whole bytes.
 pub(super) fn fractional_sizes(
     spec: core_v1::PersistentVolumeClaimSpec<'_>,
@@ -415,7 +438,7 @@ mod tests {
     use expect_test::expect;
 
     use crate::catalog::kind;
-    use crate::catalog::testing::{created, invalid, invalid_update, row};
+    use crate::catalog::testing::{created, invalid, invalid_status_update, invalid_update, row};
 
     const DATA: &str = "{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}";
 
@@ -534,5 +557,18 @@ mod tests {
         assert!(update(&old.replace("gold", "tin")).contains("field is immutable"));
         assert!(update("spec: {}").contains("field is immutable"));
         assert_eq!(update("spec: {storageClassName: gold}"), "");
+    }
+
+    #[test]
+    fn a_status_gets_no_negative_size() {
+        let claims = kind("", "persistentvolumeclaims");
+        for field in ["capacity", "allocatedResources"] {
+            let claim = |size: &str| format!("status: {{{field}: {{storage: {size}}}}}");
+            let errors = |new, old| invalid_status_update(claims, &claim(new), &claim(old));
+
+            assert_eq!(errors("0", "1Gi"), "");
+            assert_eq!(errors("-1Gi", "-1Gi"), "");
+            assert!(errors("-9.5Gi", "1Gi").ends_with("must be a valid resource quantity"));
+        }
     }
 }

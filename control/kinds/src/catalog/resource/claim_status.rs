@@ -169,6 +169,7 @@ fn allocated_device(result: DeviceRequestAllocationResult<'_>, path: &str, error
         errors,
     );
     fields::tolerations(result.tolerations(), path, errors);
+    fields::capacities(result.consumed_capacity(), &at("consumedCapacity"), errors);
 
     if let Some(share) = result.share_id().filter(|share| !is_uuid(share)) {
         let detail = "must be a lowercase UUID in 8-4-4-4-12 format";

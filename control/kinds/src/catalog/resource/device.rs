@@ -14,6 +14,8 @@ use crate::catalog::core::pod::validate::node_selector;
 /// A device may have this many attributes and capacities together.
 const DEVICE_ATTRIBUTES_MAX: usize = 32;
 const ATTRIBUTE_VALUE_SIZE_MAX: usize = 64;
+/// Any number of this length fits an integer of CEL.
+const VERSION_DIGITS_MAX: usize = 18;
 const DEVICE_TAINTS_MAX: usize = 16;
 const CONSUMED_SETS_MAX: usize = 2;
 const COUNTERS_PER_SET_MAX: usize = 32;
@@ -99,6 +101,14 @@ pub(super) fn node_selection(
     if selector.is_present() {
         given.push("nodeSelector");
         node_selector(selector, &at("nodeSelector"), errors);
+
+        // The allocator joins the selectors of a claim's devices into one term.
+        let terms = selector.node_selector_terms();
+        if terms.len() > 1 {
+            let path = at("nodeSelector.nodeSelectorTerms");
+            let detail = "must have exactly one node selector term";
+            errors.push(FieldError::invalid(path, terms.json(), detail));
+        }
     }
 
     for &(field, flag) in flags {
@@ -132,8 +142,9 @@ pub(super) fn counters(
     match counters.len() {
         0 => errors.push(FieldError::required(path, "")),
         1..=COUNTERS_PER_SET_MAX => {
-            for name in counters.keys() {
+            for (name, counter) in counters.iter() {
                 checks::named(names::dns1123_label, name, &path, errors);
+                fields::not_negative(counter.value(), &format!("{path}[{name}].value"), errors);
             }
         }
         count => errors.push(FieldError::too_many(path, count, COUNTERS_PER_SET_MAX)),
@@ -183,6 +194,9 @@ fn attribute(value: resource_v1::DeviceAttribute<'_>, path: &str, errors: &mut E
         if !is_semver(version) {
             let detail = "must be a string compatible with semver.org spec 2.0.0";
             errors.push(FieldError::invalid(&path, &json!(version), detail));
+        } else if has_long_number(version) {
+            let detail = format!("must have at most {VERSION_DIGITS_MAX} digits in numbers");
+            errors.push(FieldError::invalid(&path, &json!(version), &detail));
         }
         fields::size(version, ATTRIBUTE_VALUE_SIZE_MAX, &path, errors);
     }
@@ -192,4 +206,13 @@ fn attribute(value: resource_v1::DeviceAttribute<'_>, path: &str, errors: &mut E
         let detail = "exactly one value must be specified";
         errors.push(FieldError::invalid(path, value.json(), detail));
     }
+}
+
+/// The build metadata of a version is only text.
+fn has_long_number(version: &str) -> bool {
+    let version = version.split_once('+').map_or(version, |(rest, _)| rest);
+    let (release, pre_release) = version.split_once('-').unwrap_or((version, ""));
+
+    let mut parts = release.split('.').chain(pre_release.split('.'));
+    parts.any(|part| part.len() > VERSION_DIGITS_MAX && part.bytes().all(|it| it.is_ascii_digit()))
 }

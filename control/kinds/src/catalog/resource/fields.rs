@@ -4,9 +4,10 @@ use std::collections::HashSet;
 use std::hash::Hash;
 
 use kontiki_rules::names;
+use kontiki_rules::quantity::Quantity;
 use kontiki_schema::device_selector::{DeviceSelector, SelectorError};
 use kontiki_schema::status::FieldError;
-use kontiki_schema::typed::{FromJson, Items, meta_v1, resource_v1};
+use kontiki_schema::typed::{Entries, FromJson, Items, meta_v1, resource_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::{checks, field_rules};
@@ -19,6 +20,7 @@ const OPAQUE_SIZE_MAX: usize = 10 << 10;
 const DRIVER_NAME_SIZE_MAX: usize = 63;
 const POOL_NAME_SIZE_MAX: usize = 253;
 const ATTRIBUTE_ID_SIZE_MAX: usize = 32;
+const REQUESTED_CAPACITIES_MAX: usize = 32;
 const BINDING_CONDITIONS_MAX: usize = 4;
 const STATUS_CONDITIONS_MAX: usize = 8;
 const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
@@ -93,6 +95,30 @@ pub(super) fn attribute_name(name: &str, path: &str, errors: &mut Errors) {
     };
     size(id, ATTRIBUTE_ID_SIZE_MAX, path, errors);
     checks::named(names::c_identifier, id, path, errors);
+}
+
+/// How much of a device's capacities is requested or consumed.
+pub(super) fn capacities(amounts: Entries<'_, &Value>, path: &str, errors: &mut Errors) {
+    if amounts.len() > REQUESTED_CAPACITIES_MAX {
+        errors.push(FieldError::too_many(
+            path,
+            amounts.len(),
+            REQUESTED_CAPACITIES_MAX,
+        ));
+        return;
+    }
+
+    for (name, amount) in amounts.iter() {
+        attribute_name(name, path, errors);
+        not_negative(amount, &format!("{path}[{name}]"), errors);
+    }
+}
+
+pub(super) fn not_negative(amount: &Value, path: &str, errors: &mut Errors) {
+    if Quantity::from_json(amount).is_ok_and(|amount| amount.nanos < 0) {
+        let detail = "must be greater than or equal to 0";
+        errors.push(FieldError::invalid(path, amount, detail));
+    }
 }
 
 /// CEL expressions that select devices.

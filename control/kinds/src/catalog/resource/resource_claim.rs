@@ -308,6 +308,8 @@ fn devices(request: resource_v1::DeviceSubRequest<'_>, path: &str, errors: &mut 
     );
     fields::selectors(request.selectors(), &format!("{path}.selectors"), errors);
     fields::tolerations(request.tolerations(), path, errors);
+    let capacities = request.capacity().requests();
+    fields::capacities(capacities, &format!("{path}.capacity.requests"), errors);
 
     let count = request.count();
     let detail = match request.allocation_mode() {

@@ -106,17 +106,6 @@ fn nodes(spec: resource_v1::ResourceSliceSpec<'_>, errors: &mut Vec<FieldError>)
         let detail = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
         errors.push(device::not_exactly_one(&given, "spec", detail));
     }
-
-    // The allocator joins the selectors of a claim's devices into one term.
-    let terms = spec.node_selector().node_selector_terms();
-    if terms.len() > 1 {
-        let detail = "must have exactly one node selector term";
-        errors.push(FieldError::invalid(
-            "spec.nodeSelector.nodeSelectorTerms",
-            terms.json(),
-            detail,
-        ));
-    }
 }
 
 fn devices(spec: resource_v1::ResourceSliceSpec<'_>, errors: &mut Vec<FieldError>) {

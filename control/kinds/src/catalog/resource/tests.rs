@@ -176,3 +176,63 @@ fn objects_of_earlier_releases_stay_writable() {
         assert_eq!(errors, "", "{stored}");
     }
 }
+
+#[test]
+fn requested_and_consumed_capacities_have_names_and_are_not_negative() {
+    let many: Vec<String> = (0..33).map(|n| format!("c{n}: 1")).collect();
+    for (amounts, expected) in [
+        ("memory: 0, example.com/cores: 1", ""),
+        ("memory: -1Gi", "must be greater than or equal to 0"),
+        ("a/b/c: 1", "C identifier"),
+        (&many.join(", "), "at most 32"),
+    ] {
+        let request = format!("{{deviceClassName: c, capacity: {{requests: {{{amounts}}}}}}}");
+        let new = format!("spec: {{devices: {{requests: [{{name: r, exactly: {request}}}]}}}}");
+        let consumed = format!("device: a, consumedCapacity: {{{amounts}}}");
+
+        for errors in [
+            invalid(kind(GROUP, "resourceclaims"), &new),
+            status_errors(&claim(""), &ALLOCATION.replace("device: a", &consumed)),
+        ] {
+            assert_eq!(errors.is_empty(), expected.is_empty(), "{errors}");
+            assert!(errors.contains(expected), "{errors}");
+        }
+    }
+}
+
+#[test]
+fn a_slice_gets_no_device_that_the_allocator_cannot_use_but_may_keep_one() {
+    let term = "{matchExpressions: [{key: a, operator: Exists}]}";
+    let version = |text| format!("allNodes: true, attributes: {{v: {{version: {text}}}}}");
+    let counter = "consumesCounters: [{counterSet: s, counters: {c: {value: -1}}}]";
+
+    for (device, expected) in [
+        (format!("nodeSelector: {{nodeSelectorTerms: [{term}]}}"), ""),
+        (
+            format!("nodeSelector: {{nodeSelectorTerms: [{term}, {term}]}}"),
+            "exactly one node selector term",
+        ),
+        (
+            version("123456789012345678.0.0-a-1234567890123456789+1234567890123456789"),
+            "",
+        ),
+        (version("1234567890123456789.0.0"), "18 digits"),
+        (version("1.0.0-1234567890123456789"), "18 digits"),
+        (
+            format!("allNodes: true, {counter}"),
+            "greater than or equal to 0",
+        ),
+    ] {
+        let stored = slice(&format!("[{{name: a, {device}}}]"))
+            .replace("nodeName: n1", "perDeviceNodeSelection: true");
+        let errors = invalid(kind(GROUP, "resourceslices"), &stored);
+        assert_eq!(errors.is_empty(), expected.is_empty(), "{device}: {errors}");
+        assert!(errors.contains(expected), "{errors}");
+
+        let stored = object(&stored);
+        assert_eq!(
+            update("resourceslices", Target::Main, &stored, stored.clone()).1,
+            ""
+        );
+    }
+}

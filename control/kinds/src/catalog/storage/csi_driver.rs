@@ -92,19 +92,11 @@ impl Strategy for CsiDriver {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = checks::immutable(
+        checks::immutable(
             new,
             old,
             &["spec.attachRequired", "spec.volumeLifecycleModes"],
-        );
-        // Upstream misspells this one.
-        for error in errors
-            .iter_mut()
-            .filter(|error| error.field == "spec.attachRequired")
-        {
-            error.field = "spec.attachedRequired".to_owned();
-        }
-        errors
+        )
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -227,7 +219,7 @@ mod tests {
         ));
         assert_eq!(
             invalid_update(kind, "{spec: {attachRequired: false}}", "{}"),
-            "spec.attachedRequired: Invalid value: false: field is immutable"
+            "spec.attachRequired: Invalid value: false: field is immutable"
         );
     }
 
