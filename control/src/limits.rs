@@ -97,6 +97,9 @@ pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without any request is closed after this time. Upstream's timeout for request
 /// headers.
 pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(32);
+/// Headers of a request over HTTP/1, which `exec` uses. Each impersonated group is one. More get
+/// 431. Upstream's value.
+pub(crate) const API_HEADERS_MAX: usize = 16_384;
 /// An idle connection is closed after this time. Upstream's value.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// A large response or a watch ends if its client reads nothing of it for this long.

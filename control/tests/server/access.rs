@@ -54,6 +54,22 @@ async fn a_constrained_impersonator_gets_only_its_identity_and_its_requests() {
     world.stop().await;
 }
 
+/// The client speaks HTTP/1, as `exec` does.
+#[tokio::test]
+async fn an_impersonated_user_may_have_thousands_of_groups() {
+    let world = World::single().await;
+    let mut request = Request::get(DEFAULT)
+        .header("Impersonate-User", "ann")
+        .header("Impersonate-Group", "system:masters");
+    for group in 0..16_000 {
+        request = request.header("Impersonate-Group", format!("g{group}"));
+    }
+
+    let (code, answer) = send(&world.admin(0).await, request.body(Vec::new()).unwrap()).await;
+    assert_eq!(code, 200, "{answer}");
+    world.stop().await;
+}
+
 #[tokio::test]
 async fn authorization_comes_before_the_check_of_the_method() {
     let world = World::single().await;

@@ -312,6 +312,7 @@ fn builder() -> auto::Builder<TokioExecutor> {
     let mut builder = kontiki_connections::http_server();
     // This timeout also runs between requests. A shorter one would close reusable connections.
     builder.http1().header_read_timeout(limits::IDLE_TIMEOUT);
+    builder.http1().max_headers(limits::API_HEADERS_MAX);
     builder
         .http2()
         .keep_alive_interval(limits::CLIENT_KEEP_ALIVE)
