@@ -2,15 +2,14 @@
 //! `api_conformance/`.
 //!
 //! `generated/` holds sequences for every kind, `written/` those made by hand.
-//! `known_differences.txt` lists the cases that still differ, with a reason for each. A new
-//! difference fails the test, and so does an entry that is no longer needed:
-//! `KONTIKI_UPDATE_DIFFERENCES=1 cargo xtask test
-//! api_conformance` rewrites the list. `KONTIKI_CASES=pods` runs only the files whose names contain `pods`, and prints all differences. `cargo
-//! xtask oracle` records upstream's answers. A case without one fails the test.
+//! `known_differences.txt` pins Kontiki's answer in the cases that differ, with a reason for each.
+//! Any other answer fails the test, and so does an entry that is not needed. `README.md` says how
+//! to rewrite the list, and how to record upstream's answers. A case without one fails the test.
 
 mod answer;
 mod differences;
 mod discovery;
+mod known;
 mod session;
 mod transcript;
 
@@ -21,7 +20,8 @@ use kontiki_control::server::{ControlConfig, ControlPlane};
 use kontiki_control::storage::Storage;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
-use self::differences::{Difference, Known};
+use self::differences::Difference;
+use self::known::Known;
 use self::session::Session;
 use self::transcript::Transcript;
 use crate::support::store::StoreCluster;
@@ -69,7 +69,8 @@ async fn answers_match_those_of_kubernetes() {
 }
 
 fn check(found: &[Difference]) {
-    let known = Known::read(&Path::new(DIRECTORY).join("known_differences.txt"));
+    let list = Path::new(DIRECTORY).join("known_differences.txt");
+    let known = Known::parse(&std::fs::read_to_string(&list).unwrap());
     if let Some(report) = std::env::var_os("KONTIKI_DIFFERENCES") {
         std::fs::write(
             report,
@@ -78,7 +79,8 @@ fn check(found: &[Difference]) {
         .unwrap();
     }
     if std::env::var_os("KONTIKI_UPDATE_DIFFERENCES").is_some() {
-        return known.rewrite(found);
+        assert!(filter().is_none(), "the list is rewritten from all files");
+        return std::fs::write(list, known.updated(found)).unwrap();
     }
     if filter().is_some() {
         found.iter().for_each(|difference| println!("{difference}"));

@@ -1,8 +1,9 @@
-//! Where answers differ from upstream's, and the list of those that are known.
+//! Where answers differ from upstream's.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{self, Write};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::fmt;
+
+use similar::{ChangeTag, TextDiff};
 
 use super::answer::is_age;
 use super::discovery;
@@ -11,13 +12,34 @@ use super::transcript::Transcript;
 pub struct Difference {
     /// File and title, as in the list of known differences.
     pub case: String,
+    /// The compared lines that only upstream has, after `-`, and that only Kontiki has, after `+`.
+    /// With the recorded answer, they determine Kontiki's.
+    pub lines: Vec<String>,
     request: String,
     upstream: String,
     ours: String,
 }
 
 impl Difference {
-    fn has_another_code(&self) -> bool {
+    /// Compares two answers to the case `title` of `file`.
+    pub fn of(file: &str, title: &str, upstream: &str, ours: &str) -> Option<Self> {
+        let comparable = |answer: &str| match file {
+            "apiregistration.k8s.io_v1_apiservices" => comparable(&without_availability(answer)),
+            "custom_resources" | "discovery" => comparable(&discovery::comparable(answer)),
+            _ => comparable(answer),
+        };
+        let lines = differing_lines(&comparable(upstream), &comparable(ours.trim_end()));
+
+        (!lines.is_empty()).then(|| Self {
+            case: format!("{file}: {title}"),
+            lines,
+            request: String::new(),
+            upstream: upstream.to_owned(),
+            ours: ours.to_owned(),
+        })
+    }
+
+    pub fn has_another_code(&self) -> bool {
         // An answer begins with its code.
         self.upstream.split_whitespace().next() != self.ours.split_whitespace().next()
     }
@@ -30,25 +52,39 @@ pub fn between(transcript: &Transcript, answers: &[String]) -> Vec<Difference> {
         "answers to {}",
         transcript.name
     );
-    let recorded = transcript.cases.iter().zip(answers);
-    let comparable = |answer: &str| match transcript.name.as_str() {
-        "apiregistration.k8s.io_v1_apiservices" => comparable(&without_availability(answer)),
-        "custom_resources" | "discovery" => comparable(&discovery::comparable(answer)),
-        _ => comparable(answer),
-    };
-    let pairs =
-        recorded.filter(|(case, answer)| comparable(&case.answer) != comparable(answer.trim_end()));
+
+    let pairs = transcript.cases.iter().zip(answers);
     pairs
-        .map(|(case, answer)| Difference {
-            case: format!("{}: {}", transcript.name, case.title),
-            request: format!(
-                "{} {} {}",
-                case.method,
-                case.path,
-                transcript.body(case).unwrap_or_default()
-            ),
-            upstream: case.answer.clone(),
-            ours: answer.clone(),
+        .filter_map(|(case, answer)| {
+            let difference = Difference::of(&transcript.name, &case.title, &case.answer, answer)?;
+            let body = transcript.body(case).unwrap_or_default();
+            let request = format!("{} {} {body}", case.method, case.path);
+            Some(Difference {
+                request,
+                ..difference
+            })
+        })
+        .collect()
+}
+
+/// Each line has its number in its answer, so that another order is another difference.
+fn differing_lines(upstream: &str, ours: &str) -> Vec<String> {
+    if upstream == ours {
+        return Vec::new();
+    }
+
+    let upstream = format!("{upstream}\n");
+    let ours = format!("{ours}\n");
+    TextDiff::from_lines(upstream.as_str(), ours.as_str())
+        .iter_all_changes()
+        .filter_map(|change| {
+            let (sign, index) = match change.tag() {
+                ChangeTag::Equal => return None,
+                ChangeTag::Delete => ('-', change.old_index()?),
+                ChangeTag::Insert => ('+', change.new_index()?),
+            };
+            let line = format!("{sign}{} {}", index + 1, change.value());
+            Some(line.trim_end().to_owned())
         })
         .collect()
 }
@@ -73,9 +109,10 @@ fn comparable(answer: &str) -> String {
             lines.push(column.to_string());
         } else if let Some(row) = line.strip_prefix("row: ") {
             // Some recorded rows have the ages of that day.
-            let cells: Vec<&str> = row
+            let cells: Vec<String> = row
                 .split(" | ")
                 .map(|cell| if is_age(cell) { "<age>" } else { cell })
+                .map(without_node_ports)
                 .collect();
             lines.push(cells.join(" | "));
         } else if line.contains("pod updates may not change fields other than") {
@@ -104,14 +141,35 @@ fn comparable(answer: &str) -> String {
     lines.join("\n")
 }
 
+/// Masks the random part of a cell such as `80:31350/TCP,53:32068/UDP`.
+fn without_node_ports(cell: &str) -> String {
+    let masked = |port: &str| {
+        let (port, rest) = port.split_once(':')?;
+        let (node_port, protocol) = rest.split_once('/')?;
+        node_port.parse::<u16>().ok()?;
+        Some(format!("{port}:<port>/{protocol}"))
+    };
+    let ports: Option<Vec<String>> = cell.split(',').map(masked).collect();
+    ports.map_or_else(|| cell.to_owned(), |ports| ports.join(","))
+}
+
 /// Both servers check in the background whether an APIService is available, so any answer may be
 /// the first to tell.
 fn without_availability(answer: &str) -> String {
     let tells =
         |line: &str| line.starts_with("status") || line.starts_with("managed by kube-apiserver ");
+    let without_cell = |line: &str| {
+        let mut cells: Vec<&str> = line.split(" | ").collect();
+        if line.starts_with("row: ") && cells.len() > 2 {
+            cells[2] = "<available>";
+        }
+        cells.join(" | ")
+    };
+
     answer
         .lines()
         .filter(|line| !tells(line))
+        .map(without_cell)
         .collect::<Vec<_>>()
         .join("\n")
 }
@@ -125,6 +183,19 @@ fn comparable_line(line: &str) -> String {
         Some(((before, _), (_, after))) => format!("{before}{after}"),
         None => line,
     };
+    let line = match line.split_once("ResourceVersion in record (") {
+        Some((before, after)) => {
+            let after = after.trim_start_matches(|it: char| it.is_ascii_digit());
+            format!("{before}ResourceVersion in record (<version>{after}")
+        }
+        None => line,
+    };
+    if line.starts_with("  resourceVersion: ") {
+        return "  resourceVersion: <version>".to_owned();
+    }
+
+    // Other files add and remove ranges meanwhile.
+    let line = line.split(" The range of valid").next().unwrap_or_default();
     let line = line.split("Syntax error: ").next().unwrap_or_default();
     let line = line.split("valueUnstructured{").next().unwrap_or_default();
     let mut parts = line.split("value: ");
@@ -166,84 +237,5 @@ impl fmt::Display for Difference {
             .filter(|line| !upstream.contains(line))
             .try_for_each(|line| writeln!(f, "+ {line}"))?;
         writeln!(f)
-    }
-}
-
-/// Cases by reason, in a file with a heading for each reason.
-pub struct Known {
-    path: PathBuf,
-    reasons: BTreeMap<String, String>,
-}
-
-const NO_REASON: &str = "not looked at yet";
-
-impl Known {
-    pub fn read(path: &Path) -> Self {
-        let text = std::fs::read_to_string(path).unwrap_or_default();
-        let mut reason = NO_REASON;
-        let mut reasons = BTreeMap::new();
-        for line in text.lines().filter(|line| !line.is_empty()) {
-            match line.strip_prefix("# ") {
-                Some(heading) => reason = heading,
-                None => drop(reasons.insert(line.to_owned(), reason.to_owned())),
-            }
-        }
-        Self {
-            path: path.to_owned(),
-            reasons,
-        }
-    }
-
-    /// `filter` is the part of file names that was asked for.
-    pub fn check(&self, found: &[Difference], filter: Option<&str>) {
-        let other_codes = found.iter().filter(|it| it.has_another_code());
-        let shown: String = other_codes.map(ToString::to_string).collect();
-        assert!(
-            shown.is_empty(),
-            "no list excuses another status code:\n\n{shown}"
-        );
-
-        let new: Vec<&Difference> = found
-            .iter()
-            .filter(|difference| !self.reasons.contains_key(&difference.case))
-            .collect();
-        let cases: BTreeSet<&str> = found
-            .iter()
-            .map(|difference| difference.case.as_str())
-            .collect();
-        let is_asked = |case: &str| {
-            case.split(": ")
-                .next()
-                .is_some_and(|file| file.contains(filter.unwrap_or_default()))
-        };
-        let gone: Vec<&String> = self
-            .reasons
-            .keys()
-            .filter(|case| is_asked(case) && !cases.contains(case.as_str()))
-            .collect();
-        let shown: String = new.iter().take(20).map(ToString::to_string).collect();
-        assert!(
-            new.is_empty() && gone.is_empty(),
-            "{} new differences, the first of them:\n\n{shown}\n{} known differences are gone: {gone:#?}\n\
-             KONTIKI_UPDATE_DIFFERENCES=1 updates {}",
-            new.len(),
-            gone.len(),
-            self.path.display()
-        );
-    }
-
-    pub fn rewrite(&self, found: &[Difference]) {
-        let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for Difference { case, .. } in found {
-            by_reason
-                .entry(self.reasons.get(case).map_or(NO_REASON, String::as_str))
-                .or_default()
-                .push(case);
-        }
-        let mut text = String::new();
-        for (reason, cases) in by_reason {
-            writeln!(text, "# {reason}\n{}\n", cases.join("\n")).unwrap();
-        }
-        std::fs::write(&self.path, text).unwrap();
     }
 }

@@ -128,22 +128,37 @@ pub fn number<T: std::str::FromStr>(query: &impl Query, name: &str) -> Result<Op
     }
 }
 
-/// The `resourceVersion` of a request.
+/// The `resourceVersion` of a list or a watch.
 ///
 /// # Errors
 /// 500 if it is malformed, as in Kubernetes.
 pub fn oldest_revision(query: &impl Query) -> Result<Option<i64>, ApiError> {
+    parse_revision(query)
+        .map_err(|error| ApiError::new(500, "", format!("{}: {}", error.field, error.message)))
+}
+
+/// The `resourceVersion` of a get of the object `name`.
+///
+/// # Errors
+/// 422 if it is malformed.
+pub fn oldest_revision_of(
+    kind: &Kind,
+    name: &str,
+    query: &impl Query,
+) -> Result<Option<i64>, ApiError> {
+    // Upstream names the resource here, not the kind.
+    parse_revision(query)
+        .map_err(|error| ApiError::invalid(&kind.group, &kind.resource, name, &[error]))
+}
+
+fn parse_revision(query: &impl Query) -> Result<Option<i64>, FieldError> {
     let given = text(query, "resourceVersion");
     match given.parse::<u64>() {
         Ok(revision) => Ok(Some(i64::try_from(revision).unwrap_or(i64::MAX))),
         Err(_) if given.is_empty() => Ok(None),
         Err(_) => {
             let why = format!("strconv.ParseUint: parsing {given:?}: invalid syntax");
-            Err(ApiError::new(
-                500,
-                "",
-                format!("resourceVersion: Invalid value: {given:?}: {why}"),
-            ))
+            Err(FieldError::invalid("resourceVersion", &given.into(), &why))
         }
     }
 }

@@ -8,7 +8,9 @@ use http::{Method, StatusCode};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
 use kontiki_controllers::io::JOB_VERSION;
 use kontiki_kinds::catalog::{Context, Kind, Target, metrics};
-use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, flag, number, oldest_revision};
+use kontiki_kinds::verbs::list::{
+    ListOptions, Query, WatchOptions, flag, number, oldest_revision_of,
+};
 use kontiki_kinds::verbs::table::Include;
 use kontiki_kinds::verbs::{DeleteOptions, check_uid, set_meta};
 use kontiki_scheduler::epoch;
@@ -241,7 +243,7 @@ impl Resources {
 
         let api = &self.api;
         let format = response_format(call)?;
-        let revision = oldest_revision(&call.query)?;
+        let revision = oldest_revision_of(key.kind, key.name, &call.query)?;
         match revision {
             None if matches!(format, negotiate::Format::Json) => {
                 let json = api.get_encoded(key).await?;
