@@ -38,7 +38,7 @@ pub(crate) fn write_around(
     points: &MountPoints,
 ) -> io::Result<bool> {
     let volume = open_volume(path)?;
-    volume.set_mode(DIRECTORY_MODE)?;
+    share(&volume, group)?;
 
     let current = volume
         .read_link(OsStr::new(DATA))
@@ -67,6 +67,13 @@ pub(crate) fn write_around(
     Ok(true)
 }
 
+/// Gives a directory its mode, and to the pod's `fsGroup` if it has one.
+fn share(directory: &Directory, group: Option<u32>) -> io::Result<()> {
+    let set_group_id = group.map_or(0, |_| libc::S_ISGID);
+    directory.set_group(group)?;
+    directory.set_mode(DIRECTORY_MODE | set_group_id)
+}
+
 fn version_number(name: &OsStr) -> Option<u32> {
     name.to_str()?.strip_prefix(VERSION_PREFIX)?.parse().ok()
 }
@@ -89,9 +96,7 @@ fn write_version(version: &Directory, contents: &Contents, group: Option<u32>) -
         let parent = version.make(path.parent().unwrap_or(Path::new("")), DIRECTORY_MODE)?;
         if group.is_some() {
             for directory in path.ancestors().skip(1) {
-                let directory = version.enter(directory)?;
-                directory.set_group(group)?;
-                directory.set_mode(DIRECTORY_MODE | libc::S_ISGID)?;
+                share(&version.enter(directory)?, group)?;
             }
         }
 

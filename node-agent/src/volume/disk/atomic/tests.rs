@@ -56,8 +56,9 @@ fn the_fs_group_can_read_but_not_write() {
     .unwrap();
 
     assert_eq!(
-        ["a", "a/token"].map(|path| std::fs::metadata(volume.join(path)).unwrap().mode() & 0o7777),
-        [0o2755, 0o640]
+        ["", "a", "a/token"]
+            .map(|path| std::fs::metadata(volume.join(path)).unwrap().mode() & 0o7777),
+        [0o2755, 0o2755, 0o640]
     );
 }
 
