@@ -9,7 +9,7 @@ import os
 import random
 import re
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
@@ -18,10 +18,12 @@ import generate
 import machine
 import observe
 import scenarios
-from deliberate import is_deliberate
+from deliberate import Difference, excuse
 from isolation import isolated
 
 SIDES = ["kubelet", "kontiki"]
+# Most of the excused observations are series and fields of the summary that only one side has.
+EXCUSED_SHARE_MAX = 0.3
 
 
 def main():
@@ -74,14 +76,19 @@ def run_inside(side, scratch, program, cases, stories):
 
 
 def report(cases, theirs, ours):
-    """Prints each kind of difference once, with the pods that have it. Returns whether there is any."""
+    """Prints each kind of difference once, with the pods that have it. Returns whether the comparison fails."""
     differences, compared = defaultdict(list), 0
+    excused = Counter()
     for case in cases:
         expected, found = theirs[case.name], ours[case.name]
         for key in expected.keys() | found.keys():
             compared += 1
             pair = expected.get(key), found.get(key)
-            if pair[0] != pair[1] and not is_deliberate(key, *pair, case):
+            if pair[0] == pair[1]:
+                continue
+            if name := excuse(Difference(key, *pair), case.spec, found):
+                excused[name] += 1
+            else:
                 kind = re.sub(r"/v\d\b|-v\d\b", "/vN", re.sub(r"^(main|init|sidecar): ", "", key))
                 differences[kind, *map(str, pair)].append(case.name)
 
@@ -89,7 +96,13 @@ def report(cases, theirs, ours):
         print(f"{kind}: kubelet {expected!r}, kontiki {found!r} ({len(pods)} times, first {pods[0]})")
     different = {pod for pods in differences.values() for pod in pods}
     print(f"{len(cases) - len(different)} pods agree and {len(different)} differ, in {compared} observations")
-    return bool(different)
+
+    for name, count in sorted(excused.items()):
+        print(f"excused {count} times: {name}")
+    is_excess = excused.total() > EXCUSED_SHARE_MAX * compared
+    if is_excess:
+        print(f"over {EXCUSED_SHARE_MAX:.0%} of the observations are excused")
+    return bool(different) or is_excess
 
 
 if __name__ == "__main__":
