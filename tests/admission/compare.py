@@ -21,6 +21,7 @@ import server
 
 PARTS = {part.__name__: part for part in [reviews, answers, policies, cel]}
 ABSENT = "(absent)"
+KNOWN_SHARE_MAX = 0.22
 # What differs from run to run.
 VOLATILE = {
     r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}": "UID",
@@ -75,28 +76,43 @@ def with_named_managers(item):
 
 
 def report(part, theirs, ours):
+    """Returns whether the part has passed."""
     lines = Path(__file__).with_name("known_differences.txt").read_text().splitlines()
     known = [re.compile(line) for line in lines if line.startswith(f"{part} ")]
-    unused = set(known)
 
     verdicts = Counter()
+    uses = Counter()
     for case in theirs | ours:
-        verdict = "agree"
-        for difference in differences("", theirs.get(case, ABSENT), ours.get(case, ABSENT)):
-            line = f"{part} {case} {difference}"
-            matching = {pattern for pattern in known if pattern.match(line)}
-            unused -= matching
-            if not matching:
-                print(line)
-                verdict = "differ"
-            elif verdict == "agree":
-                verdict = "known"
-        verdicts[verdict] += 1
+        found = differences("", theirs.get(case, ABSENT), ours.get(case, ABSENT))
+        excuses = {line: excuses_of(line, known) for line in (f"{part} {case} {each}" for each in found)}
+        unknown = [line for line, patterns in excuses.items() if not patterns]
 
-    for pattern in unused:
-        print(f"no longer differs: {pattern.pattern}")
+        for line in unknown:
+            print(line)
+        uses.update(set().union(*excuses.values()))
+        verdicts["differ" if unknown else "known" if excuses else "agree"] += 1
+
+    for pattern in known:
+        print(f"{f'{uses[pattern]} cases' if uses[pattern] else 'no longer differs'}: {pattern.pattern}")
     print(f"{part}: {verdicts['agree']} cases agree, {verdicts['known']} differ as listed, {verdicts['differ']} differ")
-    return verdicts["agree"] and not verdicts["differ"] and not unused
+
+    is_excess = verdicts["known"] > KNOWN_SHARE_MAX * verdicts.total()
+    if is_excess:
+        print(f"{part}: over {KNOWN_SHARE_MAX:.0%} of the cases are excused")
+    return verdicts["agree"] and not verdicts["differ"] and len(uses) == len(known) and not is_excess
+
+
+def excuses_of(line, known):
+    r"""Returns the patterns that excuse a difference.
+
+    >>> known = [re.compile(r"answers a \.(code: 422 => 400|body)"), re.compile("answers b")]
+    >>> lines = ["a .code: 422 => 400", "a .code: 422 => 200", "a .audit: x => y"]
+    >>> lines += ["b .body: x => y", "b .code: 403 => 200"]
+    >>> [len(excuses_of(f"answers {line}", known)) for line in lines]
+    [1, 0, 0, 1, 0]
+    """
+    matches = filter(None, (pattern.match(line) for pattern in known))
+    return {match.re for match in matches if " .code: " not in line or match.end() == len(line)}
 
 
 def differences(path, theirs, ours):

@@ -7,9 +7,8 @@ from harness import comes_true, wait_for
 from server import CONFIG_MAPS, ROOT, rules
 from webhook import PHASES, Webhook
 
-# Kubernetes 1.34 does not serve these in the version that 1.37 does.
-NEWER_KINDS = ["ClusterTrustBundle", "PodCertificateRequest", "DeviceTaintRule", "StorageVersionMigration"]
-NEWER_KINDS += ["MutatingAdmissionPolicy", "MutatingAdmissionPolicyBinding"]
+# Its example has no real signing request, and a new key on each side would differ in every review.
+LEFT_OUT = "PodCertificateRequest"
 VARIABLES = ["object", "oldObject", "request", "params"]
 PODS = "/api/v1/namespaces/default/pods"
 POD = {"spec": {"containers": [{"name": "web", "image": "web"}]}}
@@ -89,7 +88,7 @@ def all_requests(server):
         served = {each["name"]: each for each in server.must("GET", prefix)["resources"]}
         for name, resource in sorted(served.items()):
             kind = resource["kind"]
-            if "/" in name or "delete" not in resource["verbs"] or kind in NEWER_KINDS:
+            if "/" in name or "delete" not in resource["verbs"] or kind == LEFT_OUT:
                 continue
 
             example = {"apiVersion": version, "kind": kind} | examples.get(f"{version} {kind}", examples[kind])
@@ -110,6 +109,8 @@ def read_examples():
     examples["Service"]["metadata"] = {}
     examples["Service"]["spec"]["clusterIP"] = "10.96.0.77"
     examples["Pod"]["metadata"].pop("finalizers")
+    patch = examples["MutatingAdmissionPolicy"]["spec"]["mutations"][0]["jsonPatch"]
+    patch["expression"] = "[JSONPatch{op: 'test', path: '/kind', value: object.kind}]"
     return examples | {"Namespace": {}, "Shirt": {"spec": {}, "status": {"replicas": 3}}}
 
 

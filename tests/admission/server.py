@@ -29,9 +29,7 @@ AUDIT_POLICY = {
     "omitStages": ["RequestReceived", "ResponseStarted"],
     "rules": [{"level": "Request", "users": ["admin"]}],
 }
-# What 1.37 has by default.
-KUBERNETES_FLAGS = """--tls-cert-file=admin.crt --tls-private-key-file=admin.key
-    --feature-gates=MutatingAdmissionPolicy=true --runtime-config=admissionregistration.k8s.io/v1beta1=true"""
+KUBERNETES_FLAGS = "--tls-cert-file=admin.crt --tls-private-key-file=admin.key"
 
 
 class Server:
@@ -85,8 +83,7 @@ class Server:
     def bind(self, name, spec, **binding):
         """Creates a policy, validating or mutating, and its binding."""
         if "mutations" in spec:
-            is_beta = self.send("GET", f"{REGISTRATION}/mutatingadmissionpolicies")["code"] == 404
-            prefix = f"{REGISTRATION}{'beta1' if is_beta else ''}/mutating"
+            prefix = f"{REGISTRATION}/mutating"
         else:
             prefix = f"{REGISTRATION}/validating"
             binding.setdefault("validationActions", ["Deny"])

@@ -197,8 +197,24 @@ fn lint_scripts() -> Result<(), Failure> {
         Command::new("python3")
             .current_dir(workspace())
             .env("PYTHONPATH", "tests/conformance:tests/harness")
-            .args(["-B", "-m", "doctest", "tests/integration/outcome.py"]),
+            .args(["-B", "-m", "doctest", "tests/integration/outcome.py"])
+            .arg("tests/integration/failures.py"),
     )?;
+
+    timed(
+        "the excuses of tests/admission",
+        Command::new("python3")
+            .current_dir(workspace())
+            .args(["-B", "-m", "doctest", "tests/admission/compare.py"]),
+    )?;
+    for suite in ["tests/controllers", "tests/pods"] {
+        timed(
+            &format!("the excuses of {suite}"),
+            Command::new("python3")
+                .current_dir(workspace().join(suite))
+                .args(["-B", "-m", "unittest"]),
+        )?;
+    }
 
     setup::ensure(setup::SHELL_LINTS)?;
     timed(
