@@ -14,6 +14,7 @@ mod planted;
 mod races;
 mod state;
 mod story;
+mod tally;
 mod trace;
 mod watch;
 mod world;
@@ -27,6 +28,7 @@ use self::faults::Faults;
 use self::planted::Bug;
 use self::state::State;
 use self::story::Story;
+use self::tally::{Excused, Tally};
 use self::world::World;
 use crate::limits;
 
@@ -99,12 +101,16 @@ fn faults_do_not_change_how_a_story_ends() {
             let mut timeline = Vec::new();
             let result = check(&story, None, &mut timeline);
             println!("{}", timeline.join("\n"));
-            result.unwrap_or_else(|failure| panic!("{failure}"));
+            if let Err(failure) = result {
+                panic!("{failure}");
+            }
         }
         ["--minutes", minutes] => {
-            let first = Timestamp::now().subsec_nanosecond().unsigned_abs().into();
+            let drawn: u64 = Timestamp::now().subsec_nanosecond().unsigned_abs().into();
+            let first = std::env::var("KONTIKI_SEED").map_or(drawn, |seed| seed.parse().unwrap());
             let duration = Duration::from_secs_f64(minutes.parse::<f64>().unwrap() * 60.0);
-            explore(story::generate(first..u64::MAX), duration);
+            let excesses = explore(story::generate(first..u64::MAX), duration).excesses();
+            assert!(excesses.is_empty(), "{}", excesses.join("\n"));
         }
         ["--planted"] => Bug::ALL.into_iter().for_each(find),
         _ => panic!("{ARGUMENTS} holds unknown arguments: {arguments}"),
@@ -127,24 +133,29 @@ fn a_planted_bug_is_found() {
     find(Bug::RelistKeepsDeletedObjects);
 }
 
-fn explore(stories: impl Iterator<Item = Story>, duration: Duration) {
+fn explore(stories: impl Iterator<Item = Story>, duration: Duration) -> Tally {
     let started = Instant::now();
     let mut played = 0;
     let mut failed = Vec::new();
+    let mut tally = Tally::default();
     for story in stories.take_while(|_| started.elapsed() < duration) {
         played += 1;
-        if let Err(failure) = check(&story, None, &mut Vec::new()) {
-            println!("seed {} ({}): {failure}", story.seed, story.theme);
-            failed.push(story.seed);
+        match check(&story, None, &mut Vec::new()) {
+            Ok(excused) => tally.add(story.steps.len(), excused),
+            Err(failure) => {
+                println!("seed {} ({}): {failure}", story.seed, story.theme);
+                failed.push(story.seed);
+            }
         }
     }
 
     let rate = f64::from(played) / started.elapsed().as_secs_f64();
-    println!("{played} stories, four times each; {rate:.1} a second");
+    println!("{played} stories, four times each; {rate:.1} a second\n{tally}");
     assert!(
         failed.is_empty(),
         "replay with `cargo xtask simulate --controllers --seed N`: {failed:?}"
     );
+    tally
 }
 
 /// Searches for a story that fails with the bug, and only with it.
@@ -160,7 +171,7 @@ fn find(bug: Bug) {
 }
 
 /// Plays a story four times.
-fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<(), String> {
+fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<Excused, String> {
     let mut expected = VecDeque::new();
     let mut world = World::new("without faults", Faults::default(), bug, timeline);
     for step in &story.steps {
@@ -170,10 +181,12 @@ fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<
 
     let mut world = World::new("with faults", Faults::draw(story.seed), bug, timeline);
     let mut may_differ = false;
+    let mut excused = Excused::default();
     for (index, step) in story.steps.iter().enumerate() {
         may_differ |= state::has_rivals(&world.api);
         let faulty = world.play(step, STEP)?;
         if may_differ {
+            excused.uncompared_steps += 1;
             continue;
         }
 
@@ -188,6 +201,7 @@ fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<
             .is_some()
         {
             println!("seed {} has another end after {races:?}", story.seed);
+            excused.races.extend(races);
         }
 
         // The remaining steps are compared in full, with what follows from this end. It may differ
@@ -213,7 +227,9 @@ fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<
         world.play(step, pause)?;
     }
     world.run_for(STEP)?;
-    expect_rest(world)
+    expect_rest(world)?;
+
+    Ok(excused)
 }
 
 /// Neither a resync nor a new leader may find anything left to do.

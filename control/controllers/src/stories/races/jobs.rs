@@ -10,6 +10,11 @@ use crate::stories::trace::{Id, Trace};
 /// the pod while it terminates, and the Job succeeds; or only once it has failed, and the Job fails.
 pub(super) fn unseen_termination(job: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let id = id_if(job, &["Job"])?;
+    // Under the other policy, a pod counts as failed as soon as it terminates.
+    if Job::of(job).spec().pod_replacement_policy() != Some("Failed") {
+        return None;
+    }
+
     let loses_pod = |run: &Trace| {
         let mut by_user = run.writes.iter().filter(|write| write.term.is_none());
         by_user.any(|write| write.deletes() && id.owns_pod(write.object()))

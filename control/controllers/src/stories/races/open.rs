@@ -3,7 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde_json::Value;
+use kontiki_kinds::catalog::label_selector;
+use kontiki_schema::typed::core_v1::Service;
+use kontiki_schema::typed::metadata;
+use kontiki_schema::typed::policy_v1::PodDisruptionBudget;
+use serde_json::{Value, json};
 
 use crate::stories::node;
 use crate::stories::trace::{Id, Trace, is_terminating};
@@ -18,10 +22,11 @@ pub(super) enum Open {
     Pods(Id, BTreeSet<String>),
     /// Whether the pods of these names exist.
     NamedPods(BTreeSet<String>),
-    /// The status of this workload, and what Services, budgets and quotas make of its pods.
+    /// The status of this workload, and what quotas and the Services and budgets that select its
+    /// pods make of them.
     Counts(Id),
-    /// Whether the revisions below this number are still kept.
-    RevisionsBelow(i64),
+    /// Whether this workload's revisions below this number are still kept.
+    RevisionsBelow(Id, i64),
     /// Whether this revision is still kept.
     Revision(Id),
     /// The condition `Progressing` of this Deployment.
@@ -46,7 +51,7 @@ pub(super) fn remainder(run: &Trace, open: &[Open]) -> Vec<Arc<Value>> {
     }
     for part in open {
         for object in &mut objects {
-            part.erase_fields(Arc::make_mut(object));
+            part.erase_fields(Arc::make_mut(object), run);
         }
     }
     objects
@@ -62,9 +67,9 @@ impl Open {
             }
             Self::NamedPods(names) => id.kind == "Pod" && names.contains(&id.name),
             // A slice is replaced when it loses its last endpoint.
-            Self::Counts(_) => id.kind == "EndpointSlice",
-            Self::RevisionsBelow(latest) => {
-                object["revision"].as_i64().is_some_and(|it| it < *latest)
+            Self::Counts(workload) => id.kind == "EndpointSlice" && follows(object, workload, run),
+            Self::RevisionsBelow(owner, latest) => {
+                owner.owns(object) && object["revision"].as_i64().is_some_and(|it| it < *latest)
             }
             Self::Revision(revision) => *revision == id,
             Self::Deletion(raced) if *raced == id => {
@@ -83,7 +88,7 @@ impl Open {
     }
 
     /// Gives the open fields of the object a value that is the same in all runs.
-    fn erase_fields(&self, object: &mut Value) {
+    fn erase_fields(&self, object: &mut Value, run: &Trace) {
         let id = Id::of(object);
         match (self, id.kind.as_str()) {
             (Self::Survivors(owner), "Pod") if owner.owns(object) => {
@@ -91,7 +96,7 @@ impl Open {
                 object["metadata"]["uid"] = "**".into();
                 object["spec"]["nodeName"] = Value::Null;
             }
-            (Self::Survivors(_), "Endpoints") => {
+            (Self::Survivors(workload), "Endpoints") if follows(object, workload, run) => {
                 for subset in items(object, "/subsets") {
                     for list in ["/addresses", "/notReadyAddresses"] {
                         items(subset, list).for_each(|it| it["nodeName"] = Value::Null);
@@ -99,9 +104,14 @@ impl Open {
                 }
             }
             (Self::Readiness(owner), "Pod") if owner.owns(object) => object["status"] = Value::Null,
-            (Self::Counts(_), "Endpoints") => object["subsets"] = Value::Null,
-            (Self::Counts(_), "PodDisruptionBudget" | "ResourceQuota") => {
+            (Self::Counts(workload), "Endpoints") if follows(object, workload, run) => {
+                object["subsets"] = Value::Null
+            }
+            (Self::Counts(workload), "PodDisruptionBudget") if follows(object, workload, run) => {
                 object["status"] = Value::Null
+            }
+            (Self::Counts(_), "ResourceQuota") if object["status"]["used"].is_object() => {
+                object["status"]["used"]["pods"] = Value::Null
             }
             (Self::Counts(workload), _) if *workload == id => object["status"] = Value::Null,
             (Self::Progress(deployment), _) if *deployment == id => {
@@ -121,6 +131,43 @@ impl Open {
             _ => {}
         }
     }
+}
+
+/// Whether a budget, or the Service of endpoints or of a slice, selects the workload's pods.
+fn follows(object: &Value, workload: &Id, run: &Trace) -> bool {
+    let find = |id: &Id| {
+        let mut objects = run.after.iter().chain(&run.before);
+        objects.find(|it| Id::of(it) == *id)
+    };
+    let selector_of_service = |name: &str| {
+        let service = find(&Id {
+            kind: "Service".into(),
+            name: name.into(),
+        })?;
+        Some(json!({"matchLabels": Service::of(service).spec().selector().json()}))
+    };
+
+    let about = metadata(object);
+    let selector = match Id::of(object).kind.as_str() {
+        "Endpoints" => selector_of_service(about.name()),
+        "EndpointSlice" => about
+            .labels()
+            .get("kubernetes.io/service-name")
+            .and_then(selector_of_service),
+        _ => Some(
+            PodDisruptionBudget::of(object)
+                .spec()
+                .selector()
+                .json()
+                .clone(),
+        ),
+    };
+    selector
+        .zip(find(workload))
+        .is_some_and(|(selector, workload)| {
+            let template = &workload["spec"]["template"];
+            label_selector::matches(&selector, metadata(template).labels().json())
+        })
 }
 
 fn items<'a>(object: &'a mut Value, list: &str) -> impl Iterator<Item = &'a mut Value> {

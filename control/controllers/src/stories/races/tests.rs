@@ -21,6 +21,7 @@ fn kind(name: &str) -> &'static str {
         "s" => "StatefulSet",
         "v" => "PersistentVolume",
         "w" => "PersistentVolumeClaim",
+        "b" => "PodDisruptionBudget",
         _ => "ConfigMap",
     }
 }
@@ -202,9 +203,19 @@ fn only_a_later_deletion_on_another_node_may_differ_in_a_scale_down() {
 
 #[test]
 fn only_a_job_that_has_seen_its_deleted_pod_terminate_may_succeed() {
-    let running = Trace::starting_with([object("job", &[]), pod("p", "job", "a")]);
-    let mut deleted = running.remove("p");
-    deleted.writes[0].term = None;
+    let start = |policy: &str| {
+        let mut job = object("job", &[]);
+        job["spec"]["podReplacementPolicy"] = policy.into();
+        Trace::starting_with([job, pod("p", "job", "a")])
+    };
+    let delete = |run: &Trace| {
+        let mut run = run.remove("p");
+        run.writes[0].term = None;
+        run
+    };
+    let running = start("Failed");
+    let deleted = delete(&running);
+    let counted_at_once = delete(&start("TerminatingOrFailed"));
     let decide = |run: &Trace, verdict, terminating| {
         run.set("job", ["status", "terminating"], terminating)
             .set("job", ["status", "conditions"], json!([{"type": verdict}]))
@@ -221,6 +232,11 @@ fn only_a_job_that_has_seen_its_deleted_pod_terminate_may_succeed() {
         "FailureTarget",
     );
     assert_differs(&seen(&running), &unseen(&running), "FailureTarget");
+    assert_differs(
+        &seen(&counted_at_once),
+        &unseen(&counted_at_once),
+        "FailureTarget",
+    );
     assert_differs(
         &calm,
         &unseen(&deleted).set("job", ["status", "failed"], 2),
@@ -280,6 +296,48 @@ fn a_refusal_leaves_open_only_the_stateful_pods_that_one_run_has_deleted() {
         &refused.remove("p2"),
         &refused.set("p3", ["spec", "nodeName"], "b"),
         "+ Pod",
+    );
+}
+
+#[test]
+fn a_race_leaves_open_nothing_of_another_workload() {
+    let mut set = object("s", &[]);
+    set["spec"]["template"]["metadata"]["labels"] = json!({"app": "db"});
+    let budget = |name, app| {
+        let mut budget = object(name, &[]);
+        budget["spec"]["selector"] = json!({"matchLabels": {"app": app}});
+        budget
+    };
+    let revision = |name, owner, number: i64| {
+        let mut revision = object(name, &[owner]);
+        revision["revision"] = number.into();
+        revision
+    };
+    let objects = [
+        set,
+        pod("p1", "s", "a"),
+        pod("p2", "s", "a"),
+        budget("b-own", "db"),
+        budget("b-other", "web"),
+        revision("h-own", "s", 1),
+        revision("h-latest", "s", 2),
+        revision("h-other", "s-other", 1),
+    ];
+    let mut refused = Trace::starting_with(objects).remove("p1");
+    refused.refused.push(object("p1", &["s"]));
+    let calm = refused.remove("p2");
+    let recount = |budget| refused.set(budget, ["status", "currentHealthy"], 1);
+
+    assert_race(
+        &calm,
+        &recount("b-own").remove("h-own"),
+        "refused successor",
+    );
+    assert_differs(&calm, &recount("b-other"), "+ PodDisruptionBudget b-other");
+    assert_differs(
+        &calm,
+        &refused.remove("h-other"),
+        "- ControllerRevision h-other",
     );
 }
 

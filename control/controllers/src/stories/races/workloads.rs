@@ -105,10 +105,11 @@ pub(super) fn refused_successor(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>
 
     // An old revision stays for as long as one of its pods does, and is deleted after the pods.
     let revisions = |run: &Trace| -> BTreeSet<i64> {
-        let numbers = run.after.iter().filter_map(|it| it["revision"].as_i64());
-        numbers.collect()
+        let owned = run.after.iter().filter(|it| id.owns(it));
+        owned.filter_map(|it| it["revision"].as_i64()).collect()
     };
-    let old_revisions = Open::RevisionsBelow(revisions(runs.calm).pop_last().unwrap_or(0));
+    let latest = revisions(runs.calm).pop_last().unwrap_or(0);
+    let old_revisions = Open::RevisionsBelow(id.clone(), latest);
     if one == other {
         return runs.differ_in(revisions).then(|| vec![old_revisions]);
     }
