@@ -123,7 +123,7 @@ def differences(path, theirs, ours):
     if isinstance(theirs, dict) and isinstance(ours, dict):
         for key in theirs | ours:
             yield from differences(f"{path}.{key}", theirs.get(key, ABSENT), ours.get(key, ABSENT))
-    elif theirs != ours:
+    elif theirs != ours or isinstance(theirs, bool) != isinstance(ours, bool):
         yield f"{path}: {shown(theirs)} => {shown(ours)}"
 
 

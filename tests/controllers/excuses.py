@@ -7,6 +7,7 @@ fails if another difference is left. "Deliberate" means that docs/reference/kube
 
 import json
 import re
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -14,6 +15,8 @@ from allowed import Difference, Facts, State, differences
 
 FAILURE_COUNT = "batch.kubernetes.io/job-index-failure-count"
 REVISION = "deployment.kubernetes.io/revision"
+# The kinds that outlast their namespace.
+CLUSTER_SCOPED = {"Node", "PersistentVolume"}
 # What follows from which pods exist and are ready, by kind.
 POD_COUNTS = {
     "Deployment": r"(updated|ready|available|unavailable)Replicas|Available",
@@ -45,12 +48,21 @@ class Step:
 
 
 def order_of_nodes(step: Step) -> list[Difference]:
+    """Kontiki has the same pods on the same nodes, but has paired them otherwise."""
+
     def without_nodes(state: State) -> State:
         return [(title, facts | {"node": None}) for title, facts in state]
 
+    def nodes(state: State) -> set[str]:
+        return {facts.get("node") for _, facts in of_kind(state, "Pod")}
+
+    # If a pod has left a node without a successor, either side may have chosen any node.
+    known = {title.split()[1] for title, _ in of_kind(step.theirs, "Node")} | nodes(step.theirs)
+    is_spread = len(nodes(step.ours)) == len(nodes(step.theirs)) and nodes(step.ours) <= known
+
     is_rolling = step.theme == "DaemonSet" and len(of_kind(step.ours, "ControllerRevision")) > 1
     differs_otherwise = differences(without_nodes(step.theirs), without_nodes(step.ours))
-    return step.found() if is_rolling and not differs_otherwise else []
+    return step.found() if is_rolling and is_spread and not differs_otherwise else []
 
 
 def unready_below_partition(step: Step) -> list[Difference]:
@@ -61,13 +73,14 @@ def unready_below_partition(step: Step) -> list[Difference]:
 
     pods = sorted(of_kind(step.ours, "Pod"), key=ordinal)
     below, above = pods[: int(partitions[-1])], pods[int(partitions[-1]) :]
-    has_same_ordinals = sorted(map(ordinal, of_kind(step.theirs, "Pod"))) == list(map(ordinal, pods))
-    if not has_same_ordinals or not unready(below) or len(unready(above)) > 1:
+    theirs = sorted(of_kind(step.theirs, "Pod"), key=ordinal)
+    if list(map(identity, theirs)) != list(map(identity, pods)) or not unready(below) or len(unready(above)) > 1:
         return []
 
     (_, stateful_set), *_ = of_kind(step.ours, "StatefulSet")
     updated = {ordinal(pod) for pod in above if pod[1].get("revision") == stateful_set.get("updateRevision")}
-    return [it for it in step.found() if counts_pods(it) or (it.kind() == "Pod" and ordinal(it) in updated)]
+    replaced = [it for it in step.found() if it.kind() == "Pod" and ordinal(it) in updated]
+    return [it for it in step.found() if it in replaced or (replaced and counts_pods(it, step))]
 
 
 def supposed_cycle(step: Step) -> list[Difference]:
@@ -102,7 +115,7 @@ def held_failure(step: Step) -> list[Difference]:
     are_held = bool(pods) and all(FAILURE_COUNT in pod and pod.get("phase") == "Failed" for pod in pods)
     if step.said()[-1] != "delete the namespace" or not are_held or of_kind(step.ours, "Namespace"):
         return []
-    return [it for it in step.found() if it.fact == "exists" and it.theirs and it.kind() != "Node"]
+    return [it for it in step.found() if it.fact == "exists" and it.theirs and it.kind() not in CLUSTER_SCOPED]
 
 
 def remembered_failure(step: Step) -> list[Difference]:
@@ -119,7 +132,7 @@ def remembered_failure(step: Step) -> list[Difference]:
 
 
 def equal_replica_sets(step: Step) -> list[Difference]:
-    """Kontiki has as many pods as Kubernetes, and more of them in the rollback's target."""
+    """Kontiki has as many pods as Kubernetes, and the odd one in the rollback's target."""
 
     def sizes(state: State) -> dict[str, int]:
         return {title: facts.get("desired", 0) for title, facts in of_kind(state, "ReplicaSet")}
@@ -135,13 +148,13 @@ def equal_replica_sets(step: Step) -> list[Difference]:
 
     has_as_many_pods = len(of_kind(step.ours, "Pod")) == len(of_kind(step.theirs, "Pod"))
     has_as_many = has_as_many_pods and sum(ours.values()) == sum(theirs.values())
-    if len(tied) < 2 or not has_as_many or ours[target] <= theirs.get(target, 0):
+    if len(tied) < 2 or not has_as_many or ours[target] != theirs.get(target, 0) + 1:
         return []
 
     def covers(it: Difference) -> bool:
         if it.kind() == "Pod":
-            return it.title.replace("Pod", "ReplicaSet") in tied
-        return counts_pods(it) and (it.kind() != "ReplicaSet" or it.title in tied)
+            return it.title.replace("Pod", "ReplicaSet") in tied and it.fact in ["exists", "new", "node"]
+        return counts_pods(it, step) and (it.kind() != "ReplicaSet" or it.title in tied)
 
     return list(filter(covers, step.found()))
 
@@ -175,5 +188,26 @@ def unready(pods: State) -> State:
     return [(title, facts) for title, facts in pods if facts.get("Ready") != "True" or facts.get("deleting")]
 
 
-def counts_pods(difference: Difference) -> bool:
-    return bool(re.fullmatch(POD_COUNTS.get(difference.kind(), ""), difference.fact))
+def identity(pod: tuple[str, Facts]) -> tuple:
+    """What a StatefulSet's pod shares with its replacement."""
+    return ordinal(pod), *(pod[1].get(fact) for fact in ["owners", "finalizers", "hostname", "labels"])
+
+
+def counts_pods(difference: Difference, step: Step) -> bool:
+    """Whether a fact follows from the pods, and differs by no more than they do."""
+    if not re.fullmatch(POD_COUNTS.get(difference.kind(), ""), difference.fact):
+        return False
+
+    def tally(state: State) -> Counter:
+        return Counter((title, facts.get("Ready")) for title, facts in of_kind(state, "Pod"))
+
+    def size(value: int | list | None) -> int:
+        return len(value) if isinstance(value, list) else value or 0
+
+    other_pods = (tally(step.ours) - tally(step.theirs)).total()
+    if isinstance(difference.ours, str):
+        # A condition turns with the number of ready pods.
+        return len(unready(of_kind(step.ours, "Pod"))) != len(unready(of_kind(step.theirs, "Pod")))
+    if difference.kind() == "EndpointSlice":
+        return size(difference.ours) == size(difference.theirs)
+    return abs(size(difference.ours) - size(difference.theirs)) <= other_pods

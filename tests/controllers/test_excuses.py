@@ -37,7 +37,7 @@ class Excuses(unittest.TestCase):
             return revisions | {"Pod of 1": {"node": old}, "Pod of 2": {"node": new}}
 
         case = step("DaemonSet", ["edit"], state("a", "b"), state("b", "a"))
-        self.check("order_of_nodes", case, {"Pod of 1": None})
+        self.check("order_of_nodes", case, {"Pod of 1": None}, state("a", "a"), state("b", "c"))
 
     def test_a_parallel_update_may_go_on_from_the_partition(self):
         def state(updated):
@@ -49,7 +49,9 @@ class Excuses(unittest.TestCase):
         all_lost = {"Pod of 1 #0": None, "Pod of 1 #1": None, "Pod of 2 #2": None}
         two_unready = {"Pod of 1 #1": None, "Pod of 2 #1": {"revision": "2"}}
         updated_below = {"Pod of 1 #0": None, "Pod of 2 #0": {"revision": "2"}}
-        self.check("unready_below_partition", case, all_lost, two_unready, updated_below)
+        miscounted = {"StatefulSet web": {"updateRevision": "2", "updatedReplicas": 3}}
+        orphaned = {"Pod of 2 #2": {"revision": "2", "owners": ["unseen StatefulSet"]}}
+        self.check("unready_below_partition", case, all_lost, two_unready, updated_below, miscounted, orphaned)
 
     def test_owners_may_wait_where_kubernetes_supposes_a_cycle(self):
         other = {"ConfigMap other": {}}
@@ -62,10 +64,12 @@ class Excuses(unittest.TestCase):
 
     def test_a_namespace_may_go_despite_a_held_failure(self):
         failed = {"phase": "Failed", FAILURE_COUNT: "0"}
-        theirs = {"Node a": {}, "Namespace x": {}, "Job web": {}, "Pod of 1 #0": failed}
+        ours = {"Node a": {}, "PersistentVolume": {}}
+        theirs = ours | {"Namespace x": {}, "Job web": {}, "Pod of 1 #0": failed}
 
-        case = step("Job", ["delete the namespace"], theirs, {"Node a": {}})
-        self.check("held_failure", case, {"Node a": None}, {"Namespace x": {}}, {"Service left": {}})
+        case = step("Job", ["delete the namespace"], theirs, ours)
+        lost = [{title: None} for title in ours]
+        self.check("held_failure", case, *lost, {"Namespace x": {}}, {"Service left": {}})
 
     def test_an_index_may_keep_the_count_of_its_failed_pod(self):
         def state(count):
@@ -84,7 +88,7 @@ class Excuses(unittest.TestCase):
             }
 
         case = step("Deployment", ["roll back", "set {'replicas': 2}"], state(1, 2), state(2, 1), state(1, 1))
-        self.check("equal_replica_sets", case, {"Pod of 2": None}, state(3, 1))
+        self.check("equal_replica_sets", case, {"Pod of 2": None}, state(3, 1), state(3, 0) | {"Pod of 2": None})
 
     def test_an_excuse_must_stay_rare(self):
         self.assertEqual(frequent_excuses([AGREE] * 485 + ["tie"] * 15), [])

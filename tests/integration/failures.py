@@ -5,9 +5,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 # Go prints errors and plain log lines alike, each behind the place of its call.
-REPORT = re.compile(r"^ {4}(\w+_test\.go):(\d+): (.*(?:\n {8}.*)*)", re.MULTILINE)
+REPORT = re.compile(r"^ {4}(\w+\.go):(\d+): (.*(?:\n {8}.*)*)", re.MULTILINE)
 # A server that does not start says why, and so does a test that panics or times out.
-CRASH = re.compile(r"^(?:error|panic): .*", re.MULTILINE)
+CRASH = re.compile(r"^(?:error: |panic: |fatal error: |F\d{4} ).*", re.MULTILINE)
+# A shim or a library logs like this. Their sources are not at hand.
+LOG_LINE = re.compile(r"SHIM: |[IWE]\d{4} \d\d:")
 LOG_CALL = re.compile(r"\.(Logf?|Info)\(")
 
 
@@ -33,6 +35,8 @@ def unpinned(log: str, pin: Pin, source_line: Callable[[str, int], str]) -> list
     ['the subtest v4']
     >>> unpinned(known + "    a_test.go:3: lost a write\n", pin, source)
     ['a_test.go:3: lost a write']
+    >>> unpinned(known + "    util.go:9: lost a write\n    flags.go:7: SHIM: left out --a\n", pin, source)
+    ['util.go:9: lost a write']
     >>> unpinned(known + "panic: test timed out after 5m0s\n", pin, source)
     ['panic: test timed out after 5m0s']
     >>> unpinned("--- FAIL: T (1s)\n", pin, source)
@@ -44,7 +48,7 @@ def unpinned(log: str, pin: Pin, source_line: Callable[[str, int], str]) -> list
     errors = CRASH.findall(log) + [
         f"{file}:{line}: {' '.join(text.split())}"
         for file, line, text in REPORT.findall(log)
-        if not LOG_CALL.search(source_line(file, int(line)))
+        if not LOG_LINE.match(text) and not LOG_CALL.search(source_line(file, int(line)))
     ]
     found += [error for error in errors if not any(re.search(message, error) for message in pin.messages)]
     return found if errors else [*found, "no pinned error"]

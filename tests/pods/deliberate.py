@@ -24,7 +24,7 @@ ABSENT = [
     r"series container_(cpu_load_.*|file_descriptors|memory_kernel_usage|pressure_.*|processes|sockets|tasks_state)",
     r"series container_(spec_memory_(reservation|swap)_limit_bytes|ulimits_soft|fs_.*|blkio_.*)",
     r"summary (containers\.)?(\w+\.psi\..*|memory\.(availableBytes|pageFaults|majorPageFaults))",
-    r"summary (containers\.)?(io|swap|logs|rootfs|network|volume|ephemeral-storage)\..*",
+    r"summary (containers\.)?(io|swap)\..*",
 ]
 
 
@@ -48,8 +48,9 @@ def excuse(difference: Difference, spec: dict, seen: dict[str, str]) -> str | No
         return "a sandbox and an image before the volumes" if kontiki and early.get(key) == kontiki.strip() else None
     if kontiki is None:
         is_memory = kind == "node" and is_in_memory(volume)
-        is_traffic = subject.startswith("container_network_") and spec.get("hostNetwork", False)
-        is_listed = is_memory or is_traffic or any(re.fullmatch(pattern, key) for pattern in ABSENT)
+        is_traffic = subject.startswith(("container_network_", "network.")) and spec.get("hostNetwork", False)
+        is_unmeasured = key.startswith("summary volume.") and not any(map(is_measured, spec["volumes"]))
+        is_listed = is_memory or is_traffic or is_unmeasured or any(re.fullmatch(pattern, key) for pattern in ABSENT)
         return f"absent: {kind}" if is_listed else None
     if kubelet is None:
         return f"additional: {kind}" if kind in {"series", "summary"} else None
@@ -79,7 +80,7 @@ def is_pinned_answer(call: int, answer: str, spec: dict) -> bool:
     if call in UNKNOWN_CALLS:
         return answer == str(errno.ENOSYS)
     if call in ALLOWED_CALLS:
-        return answer.isdigit() and not is_denied
+        return answer.isdigit() and not is_denied and answer != str(errno.ENOSYS)
     return call in DENIED_CALLS and is_denied
 
 
@@ -117,3 +118,7 @@ def other_flags(path: str, volume: dict) -> tuple[set[str], set[str]]:
 
 def is_in_memory(volume: dict) -> bool:
     return volume.get("emptyDir", {}).get("medium") == "Memory"
+
+
+def is_measured(volume: dict) -> bool:
+    return "persistentVolumeClaim" in volume or ("emptyDir" in volume and not is_in_memory(volume))

@@ -28,7 +28,7 @@ class Excuses(unittest.TestCase):
         self.check("call 425", "14", "1", "38", "22")
         self.check("call 400", "1", "38", "0", "22")
         self.check("call 470", "38", None, "0", "22")
-        self.check("call 310", "1", "22", "signal 31")
+        self.check("call 310", "1", "22", "38", "signal 31")
         self.check("call 256", "1", None, "22")
         self.check("call 165", "1", None, "14")
 
@@ -36,6 +36,13 @@ class Excuses(unittest.TestCase):
         self.check("mount /mnt/v1", "ext4 rw", "ext4 rw nosuid", "ext4 ro nosuid")
         self.check("mount /mnt/v1", "ext4 rw nosuid", None, "ext4 rw")
         self.check("mount /sys/fs/cgroup", "tmpfs ro", None, "tmpfs rw")
+
+    def test_only_listed_fields_of_the_summary_may_be_absent(self):
+        def is_excused(field):
+            return excuse(Difference(f"summary {field}", "yes", None), SPEC, SEEN) is not None
+
+        self.assertTrue(is_excused("swap.swapUsageBytes"))
+        self.assertFalse(any(map(is_excused, ["network.rxBytes", "volume.usedBytes", "containers.rootfs.usedBytes"])))
 
     def test_a_new_working_directory_belongs_to_the_user(self):
         self.check("cwd", "/made/here 755 0:0", "/made/here 755 1000:4000", "/made/here 755 33:0")
