@@ -1,5 +1,5 @@
 //! Generates the accessors of `src/typed.rs` from `src/table.txt`: a module for each API package,
-//! a view for each message, and a method for each field.
+//! a view and a setter for each message, and a method of both for each field.
 
 #![allow(clippy::disallowed_methods, reason = "a build script only does I/O")]
 
@@ -32,7 +32,7 @@ fn main() -> io::Result<()> {
         let (module, name) = view_name(message);
         let code = modules.entry(module).or_default();
 
-        *code += &format!("view!({name}, {message:?},\n");
+        *code += &format!("view!({name}, {name}Setter, {message:?},\n");
         while let Some(field) = lines.next_if(|line| line.starts_with(' ')) {
             *code += &accessor(field);
         }
@@ -55,7 +55,7 @@ fn view_name(message: &str) -> (String, &str) {
     (package.replace('.', "_"), name)
 }
 
-/// One field as `view!` takes it: `host_ipc "hostIPC": bool,`.
+/// One field as `view!` takes it: `host_ipc "hostIPC": bool => bool,`.
 fn accessor(line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();
     let [name, _tag, type_, flags @ ..] = words.as_slice() else {
@@ -72,7 +72,11 @@ fn accessor(line: &str) -> String {
     } else {
         rust_type(type_)
     };
-    format!("    {} {name:?}: {result},\n", snake_case(name))
+    let written = written_type(type_);
+    format!(
+        "    {} {name:?}: {result} => {written},\n",
+        snake_case(name)
+    )
 }
 
 fn rust_type(type_: &str) -> String {
@@ -92,6 +96,24 @@ fn rust_type(type_: &str) -> String {
             format!("super::{module}::{name}<'a>")
         }
         _ => "&'a serde_json::Value".to_owned(),
+    }
+}
+
+/// The parameter of a field's `Setter`.
+fn written_type(type_: &str) -> String {
+    if let Some(item) = type_.strip_prefix("[]") {
+        return format!("Vec<{}>", written_type(item));
+    }
+    if let Some(value) = type_.strip_prefix("{}") {
+        return format!(
+            "std::collections::BTreeMap<String, {}>",
+            written_type(value)
+        );
+    }
+
+    match rust_type(type_).as_str() {
+        "&'a str" => "String".to_owned(),
+        other => other.replace("&'a ", "").replace("'a", "'static"),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Reads JSON objects of the built-in kinds through accessors, so that a mistyped field name does
-//! not compile.
+//! Reads and [writes](Setter) JSON objects of the built-in kinds through accessors, so that a
+//! mistyped field name does not compile.
 //!
 //! `build.rs` generates a view for each message of the schema table. A view is a reference to the
 //! JSON: it costs nothing to make, and copies nothing. Fields read as in Go, so upstream's rules
@@ -17,11 +17,14 @@
 //! assert!(!pod.spec().host_network());
 //! ```
 
+mod setter;
+
 use std::marker::PhantomData;
 
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
+pub use self::setter::{JsonObject, Setter};
 use crate::json;
 
 /// What an accessor can return. A value of another type reads like an absent one: decoding has
@@ -95,15 +98,40 @@ macro_rules! wrapper {
 }
 
 macro_rules! view {
-    ($name:ident, $message:literal, $($method:ident $field:literal: $type:ty,)*) => {
+    ($name:ident, $setter:ident, $message:literal, $($method:ident $field:literal: $type:ty => $written:ty,)*) => {
         #[doc = concat!("A view of a `", $message, "`.")]
         #[derive(Clone, Copy)]
         pub struct $name<'a>(&'a serde_json::Value);
 
         wrapper!($name);
 
+        #[doc = concat!("Writes a `", $message, "`.")]
+        pub type $setter<'a> = super::Setter<'a, $name<'static>>;
+
+        impl super::JsonObject for $name<'static> {}
+
+        #[allow(clippy::should_implement_trait, reason = "a JSON schema has a field `not`")]
+        impl $setter<'_> {
+            #[inline]
+            pub fn view(&self) -> $name<'_> {
+                $name(self.json())
+            }
+
+            $(
+                #[inline]
+                pub fn $method(&mut self) -> super::Setter<'_, $written> {
+                    self.member($field)
+                }
+            )*
+        }
+
         #[allow(clippy::should_implement_trait, reason = "a JSON schema has a field `not`")]
         impl<'a> $name<'a> {
+            #[inline]
+            pub fn edit(json: &mut serde_json::Value) -> $setter<'_> {
+                super::Setter::of(json)
+            }
+
             #[inline]
             pub fn present(self) -> Option<Self> {
                 self.is_present().then_some(self)
