@@ -67,12 +67,6 @@ pub fn same(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// Works like [`Value::pointer_mut`], and much cheaper if there is no such value.
-pub(crate) fn at_mut<'a>(value: &'a mut Value, pointer: &str) -> Option<&'a mut Value> {
-    json::pointer(value, pointer)?;
-    value.pointer_mut(pointer)
-}
-
 /// The objects in the array `value[key]`.
 pub fn items_mut<'a>(value: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> {
     value

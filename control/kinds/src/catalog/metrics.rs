@@ -6,6 +6,8 @@
 use std::sync::{Arc, LazyLock};
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Kind, builtin};
@@ -27,31 +29,54 @@ pub(super) fn kinds() -> &'static [Arc<Kind>] {
     &KINDS
 }
 
+/// What a summary says of a node, a pod or a container. A kubelet leaves out what it has not
+/// measured yet.
+#[derive(Deserialize)]
+struct Stats<'a> {
+    name: Option<&'a str>,
+    #[serde(borrow)]
+    cpu: Cpu<'a>,
+    memory: Option<Memory>,
+    window: Option<&'a str>,
+    containers: Option<Vec<Stats<'a>>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Cpu<'a> {
+    time: Option<&'a str>,
+    usage_nano_cores: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Memory {
+    working_set_bytes: Option<u64>,
+}
+
 /// The NodeMetrics of a Node, from its agent's `/stats/summary`. `None` if its usage is not known
 /// yet.
 pub fn of_node(node: &Value, summary: &Value) -> Option<Value> {
-    let stats = &summary["node"];
-    let mut metrics = metrics("NodeMetrics", node, stats)?;
-    metrics["usage"] = usage(stats)?;
+    let stats = Stats::deserialize(&summary["node"]).ok()?;
+
+    let mut metrics = metrics("NodeMetrics", node, &stats)?;
+    metrics["usage"] = usage(&stats)?;
     Some(metrics)
 }
 
 /// The PodMetrics of a Pod, from the summary of its node's agent. `None` if its usage is not known
 /// yet.
 pub fn of_pod(pod: &Value, summary: &Value) -> Option<Value> {
-    let pods = summary["pods"].as_array()?;
-    let stats = pods
-        .iter()
-        .find(|stats| stats["podRef"]["uid"] == pod["metadata"]["uid"])?;
-    let mut metrics = metrics("PodMetrics", pod, stats)?;
-    let containers: Option<Vec<Value>> = stats["containers"]
-        .as_array()?
-        .iter()
-        .map(|stats| Some(json!({"name": stats["name"], "usage": usage(stats)?})))
-        .collect();
-    metrics["containers"] = containers
-        .filter(|containers| !containers.is_empty())?
-        .into();
+    // Only this pod is decoded, since a list asks once for each pod of the summary.
+    let uid = typed::metadata(pod).uid();
+    let mut pods = summary["pods"].as_array()?.iter();
+    let stats = Stats::deserialize(pods.find(|stats| stats["podRef"]["uid"] == uid)?).ok()?;
+
+    let containers = stats.containers.as_ref().filter(|all| !all.is_empty())?;
+    let entry = |stats: &Stats<'_>| Some(json!({"name": stats.name, "usage": usage(stats)?}));
+
+    let mut metrics = metrics("PodMetrics", pod, &stats)?;
+    metrics["containers"] = containers.iter().map(entry).collect::<Option<_>>()?;
     Some(metrics)
 }
 
@@ -65,28 +90,29 @@ pub fn not_found(kind: &Kind, namespace: Option<&str>, name: &str) -> ApiError {
     ApiError::not_found(GROUP, &kind.kind.to_lowercase(), &name)
 }
 
-fn metrics(kind: &str, object: &Value, stats: &Value) -> Option<Value> {
-    let at = stats["cpu"]["time"].as_str()?;
+fn metrics(kind: &str, object: &Value, stats: &Stats<'_>) -> Option<Value> {
+    let at = stats.cpu.time?;
     // Timestamps of the API have whole seconds.
     let at = at
         .split_once('.')
         .map_or_else(|| at.to_owned(), |(seconds, _)| format!("{seconds}Z"));
 
-    let mut metadata = json!({"name": object["metadata"]["name"], "creationTimestamp": at});
+    let given = typed::metadata(object);
+    let mut metadata = json!({"name": given.name(), "creationTimestamp": at});
     for field in ["namespace", "labels"] {
-        if let Some(value) = object["metadata"].get(field) {
+        if let Some(value) = given.json().get(field) {
             metadata[field] = value.clone();
         }
     }
     Some(json!({
         "kind": kind, "apiVersion": "metrics.k8s.io/v1beta1", "metadata": metadata, "timestamp": at,
-        "window": stats["window"].as_str().unwrap_or(KUBELET_WINDOW),
+        "window": stats.window.unwrap_or(KUBELET_WINDOW),
     }))
 }
 
-fn usage(stats: &Value) -> Option<Value> {
-    let cpu = stats["cpu"]["usageNanoCores"].as_u64()?;
-    let memory = stats["memory"]["workingSetBytes"].as_u64()?;
+fn usage(stats: &Stats<'_>) -> Option<Value> {
+    let cpu = stats.cpu.usage_nano_cores?;
+    let memory = stats.memory.as_ref()?.working_set_bytes?;
     Some(json!({"cpu": nano_quantity(cpu), "memory": binary_quantity(memory)}))
 }
 

@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use kontiki_schema::status::{ApiError, FieldError};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::catalog::Kind;
@@ -55,10 +56,30 @@ pub struct Continue {
     pub start: String,
 }
 
+/// A [`Continue`] in Kubernetes' format.
+#[derive(Serialize, Deserialize)]
+struct Token {
+    #[serde(rename = "v")]
+    version: TokenVersion,
+    #[serde(rename = "rv")]
+    revision: i64,
+    start: String,
+}
+
+#[derive(Serialize, Deserialize)]
+enum TokenVersion {
+    #[serde(rename = "meta.k8s.io/v1")]
+    V1,
+}
+
 impl Continue {
     /// The opaque token, in Kubernetes' format.
     pub fn encode(&self) -> String {
-        let token = json!({"v": "meta.k8s.io/v1", "rv": self.revision, "start": self.start});
+        let token = json!(Token {
+            version: TokenVersion::V1,
+            revision: self.revision,
+            start: self.start.clone()
+        });
         URL_SAFE_NO_PAD.encode(token.to_string())
     }
 
@@ -70,21 +91,15 @@ impl Continue {
             .decode(text)
             .or_else(|_| STANDARD_NO_PAD.decode(text))
             .map_err(|_| wrong())?;
-        let token: Value = serde_json::from_slice(&bytes).map_err(|_| wrong())?;
-        if token["v"] != "meta.k8s.io/v1" {
-            return Err(wrong());
-        }
+        let Token {
+            revision, start, ..
+        } = serde_json::from_slice(&bytes).map_err(|_| wrong())?;
 
-        let revision = token["rv"].as_i64().ok_or_else(wrong)?;
-        let start = token["start"].as_str().ok_or_else(wrong)?;
         // As upstream, which joins it to the key prefix as a path.
         if start.split('/').any(|part| part == "..") {
             return Err(wrong());
         }
-        Ok(Self {
-            revision,
-            start: start.to_owned(),
-        })
+        Ok(Self { revision, start })
     }
 }
 

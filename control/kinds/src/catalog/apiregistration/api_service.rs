@@ -10,7 +10,6 @@ use kontiki_schema::typed::apiregistration_v1;
 use serde_json::{Value, json};
 
 use super::priority::Priority;
-use crate::catalog::json_fields::set_default;
 use crate::catalog::{
     AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, field_rules, kinds,
     name_cell,
@@ -53,9 +52,8 @@ pub struct ApiService;
 
 impl Strategy for ApiService {
     fn default(&self, object: &mut Value) {
-        if let Some(service) = object.pointer_mut("/spec/service") {
-            set_default(service, "port", 443);
-        }
+        let mut api_service = apiregistration_v1::APIService::edit(object);
+        api_service.spec().service().port().set_default(443);
     }
 
     /// What this server serves itself is always available.

@@ -7,9 +7,7 @@ use serde_json::{Value, json};
 use super::workload::{self, Validator};
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::{self, immutable, none_negative, not_negative};
-use crate::catalog::json_fields::{
-    is_set, keep_field, labels_text, object_mut, remove, same, set_default, set_default_zero,
-};
+use crate::catalog::json_fields::{is_set, keep_field, labels_text, object_mut, remove, same};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell};
 
@@ -49,21 +47,18 @@ impl Strategy for DaemonSet {
     fn default(&self, object: &mut Value) {
         // Here already, so that it has a manager.
         set_template_generation(object, template_generation(apps_v1::DaemonSet::of(object)));
-        let Some(spec) = object_mut(object, "spec") else {
-            return;
-        };
-        pod_template::default(spec);
-        set_default(spec, "revisionHistoryLimit", 10);
 
-        let Some(strategy) = object_mut(spec, "updateStrategy") else {
-            return;
-        };
-        set_default_zero(strategy, "type", "RollingUpdate");
-        if apps_v1::DaemonSetUpdateStrategy::of(strategy).type_() == "RollingUpdate"
-            && let Some(rolling) = object_mut(strategy, "rollingUpdate")
-        {
-            set_default(rolling, "maxUnavailable", 1);
-            set_default(rolling, "maxSurge", 0);
+        let mut set = apps_v1::DaemonSet::edit(object);
+        let mut spec = set.spec().create();
+        pod_template::default(spec.template());
+        spec.revision_history_limit().set_default(10);
+
+        let mut strategy = spec.update_strategy().create();
+        strategy.type_().set_default_zero("RollingUpdate");
+        if strategy.view().type_() == "RollingUpdate" {
+            let mut rolling = strategy.rolling_update().create();
+            rolling.max_unavailable().set_default(1);
+            rolling.max_surge().set_default(0);
         }
     }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::workload::{self, Validator};
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::{self, immutable, not_negative};
-use crate::catalog::json_fields::{keep_field, object_mut, same, set_default, set_default_zero};
+use crate::catalog::json_fields::{keep_field, same};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell, scale};
 
@@ -33,23 +33,19 @@ pub(crate) struct Deployment;
 
 impl Strategy for Deployment {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else {
-            return;
-        };
-        pod_template::default(spec);
-        set_default(spec, "replicas", 1);
-        set_default(spec, "revisionHistoryLimit", 10);
-        set_default(spec, "progressDeadlineSeconds", 600);
+        let mut deployment = apps_v1::Deployment::edit(object);
+        let mut spec = deployment.spec().create();
+        pod_template::default(spec.template());
+        spec.replicas().set_default(1);
+        spec.revision_history_limit().set_default(10);
+        spec.progress_deadline_seconds().set_default(600);
 
-        let Some(strategy) = object_mut(spec, "strategy") else {
-            return;
-        };
-        set_default_zero(strategy, "type", "RollingUpdate");
-        if apps_v1::DeploymentStrategy::of(strategy).type_() == "RollingUpdate"
-            && let Some(rolling) = object_mut(strategy, "rollingUpdate")
-        {
-            set_default(rolling, "maxUnavailable", "25%");
-            set_default(rolling, "maxSurge", "25%");
+        let mut strategy = spec.strategy().create();
+        strategy.type_().set_default_zero("RollingUpdate");
+        if strategy.view().type_() == "RollingUpdate" {
+            let mut rolling = strategy.rolling_update().create();
+            rolling.max_unavailable().set_default("25%");
+            rolling.max_surge().set_default("25%");
         }
     }
 

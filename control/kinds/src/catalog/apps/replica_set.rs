@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use super::workload::{self, Validator};
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::{immutable, not_negative};
-use crate::catalog::json_fields::{object_mut, set_default};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, label_selector, name_cell, scale};
 
@@ -30,11 +29,10 @@ pub(crate) struct ReplicaSet;
 
 impl Strategy for ReplicaSet {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else {
-            return;
-        };
-        pod_template::default(spec);
-        set_default(spec, "replicas", 1);
+        let mut set = apps_v1::ReplicaSet::edit(object);
+        let mut spec = set.spec().create();
+        pod_template::default(spec.template());
+        spec.replicas().set_default(1);
     }
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::workload::{self, Validator};
 use crate::catalog::core::{persistent_volume_claim as claim, pod_template};
 use crate::catalog::field_rules::{immutable, not_negative};
-use crate::catalog::json_fields::{items_mut, object_mut, remove, set_default, set_default_zero};
+use crate::catalog::json_fields::remove;
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, checks};
 use crate::catalog::{age_cell, int_or_percent, name_cell, scale};
 
@@ -25,41 +25,36 @@ pub(crate) struct StatefulSet;
 
 impl Strategy for StatefulSet {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else {
-            return;
-        };
+        let mut set = apps_v1::StatefulSet::edit(object);
+        let mut spec = set.spec().create();
+        pod_template::default(spec.template());
+        spec.pod_management_policy()
+            .set_default_zero("OrderedReady");
+        spec.replicas().set_default(1);
+        spec.revision_history_limit().set_default(10);
 
-        pod_template::default(spec);
-        set_default_zero(spec, "podManagementPolicy", "OrderedReady");
-        set_default(spec, "replicas", 1);
-        set_default(spec, "revisionHistoryLimit", 10);
-        if let Some(retention) = object_mut(spec, "persistentVolumeClaimRetentionPolicy") {
-            set_default_zero(retention, "whenDeleted", "Retain");
-            set_default_zero(retention, "whenScaled", "Retain");
-        }
+        let mut retention = spec.persistent_volume_claim_retention_policy().create();
+        retention.when_deleted().set_default_zero("Retain");
+        retention.when_scaled().set_default_zero("Retain");
 
-        for template in items_mut(spec, "volumeClaimTemplates") {
-            template["apiVersion"] = "v1".into();
-            template["kind"] = "PersistentVolumeClaim".into();
+        for mut template in spec.volume_claim_templates().iter_mut() {
+            // Unlike other embedded objects, these say their type.
+            if let Some(Value::Object(fields)) = template.json_mut() {
+                fields.insert("apiVersion".to_owned(), "v1".into());
+                fields.insert("kind".to_owned(), "PersistentVolumeClaim".into());
+            }
             claim::default(template);
         }
 
-        let Some(strategy) = object_mut(spec, "updateStrategy") else {
-            return;
-        };
-        if apps_v1::StatefulSetUpdateStrategy::of(strategy)
-            .type_()
-            .is_empty()
-        {
-            strategy["type"] = "RollingUpdate".into();
-            set_default(strategy, "rollingUpdate", json!({}));
+        let mut strategy = spec.update_strategy().create();
+        if strategy.view().type_().is_empty() {
+            strategy.type_().set("RollingUpdate");
+            strategy.rolling_update().create();
         }
         // As upstream, an explicit type without `rollingUpdate` gets no defaults.
-        if apps_v1::StatefulSetUpdateStrategy::of(strategy).type_() == "RollingUpdate"
-            && let Some(rolling) = strategy.get_mut("rollingUpdate")
-        {
-            set_default(rolling, "partition", 0);
-            set_default(rolling, "maxUnavailable", 1);
+        if strategy.view().type_() == "RollingUpdate" {
+            strategy.rolling_update().partition().set_default(0);
+            strategy.rolling_update().max_unavailable().set_default(1);
         }
     }
 

@@ -10,7 +10,7 @@ use kontiki_schema::{Gvk, stored};
 use serde_json::{Value, json};
 
 use crate::catalog::field_rules::none_negative;
-use crate::catalog::json_fields::{keep_field, object_mut, same, set_default};
+use crate::catalog::json_fields::{keep_field, same};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, name_cell};
 
 mod metrics;
@@ -189,38 +189,36 @@ impl Strategy for HorizontalPodAutoscaler {
 }
 
 fn default(object: &mut Value) {
-    let Some(spec) = object_mut(object, "spec") else {
-        return;
-    };
-    set_default(spec, "minReplicas", 1);
-    if spec
-        .get("metrics")
-        .and_then(Value::as_array)
-        .is_none_or(Vec::is_empty)
-    {
-        spec["metrics"] = json!([metrics::cpu(DEFAULT_CPU_PERCENT)]);
+    let mut autoscaler = autoscaling_v2::HorizontalPodAutoscaler::edit(object);
+    let mut spec = autoscaler.spec().create();
+    spec.min_replicas().set_default(1);
+    if spec.view().metrics().is_empty() {
+        spec.metrics()
+            .set_items([metrics::cpu(DEFAULT_CPU_PERCENT)]);
     }
 
-    let Some(behavior) = spec
-        .get_mut("behavior")
-        .filter(|behavior| behavior.is_object())
-    else {
+    let mut behavior = spec.behavior();
+    if !behavior.is_present() {
         return;
-    };
-
+    }
     let by_percent = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
     let by_pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
-    if let Some(up) = object_mut(behavior, "scaleUp") {
-        set_default(up, "stabilizationWindowSeconds", 0);
-        set_default(up, "policies", json!([by_pods, by_percent]));
-    }
+
+    let mut up = behavior.scale_up().create();
+    up.stabilization_window_seconds().set_default(0);
+    default_rules(up, [by_pods, by_percent.clone()]);
     // The controller's own setting decides about the stabilisation window.
-    if let Some(down) = object_mut(behavior, "scaleDown") {
-        set_default(down, "policies", json!([by_percent]));
+    default_rules(behavior.scale_down().create(), [by_percent]);
+}
+
+fn default_rules(
+    mut rules: autoscaling_v2::HPAScalingRulesSetter<'_>,
+    policies: impl IntoIterator<Item = Value>,
+) {
+    if !rules.policies().is_present() {
+        rules.policies().set_items(policies);
     }
-    for direction in ["scaleUp", "scaleDown"] {
-        set_default(&mut behavior[direction], "selectPolicy", "Max");
-    }
+    rules.select_policy().set_default("Max");
 }
 
 #[cfg(test)]

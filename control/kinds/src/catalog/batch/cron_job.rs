@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{job, job_spec, schedule};
 use crate::catalog::core::pod_template::{self, name_warning};
 use crate::catalog::field_rules::not_negative;
-use crate::catalog::json_fields::{object_mut, or_none, set_default, set_default_zero};
+use crate::catalog::json_fields::or_none;
 use crate::catalog::{
     AGE_COLUMN, Column, NAME_COLUMN, Strategy, age, age_cell, checks, label_selector, name_cell,
 };
@@ -51,19 +51,17 @@ pub(crate) struct CronJob;
 
 impl Strategy for CronJob {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else {
-            return;
-        };
-        set_default_zero(spec, "concurrencyPolicy", "Allow");
-        set_default(spec, "suspend", false);
-        set_default(spec, "successfulJobsHistoryLimit", 3);
-        set_default(spec, "failedJobsHistoryLimit", 1);
-        if let Some(job) =
-            object_mut(spec, "jobTemplate").and_then(|template| object_mut(template, "spec"))
-        {
-            pod_template::default(job);
-            job::default_conditions(job);
-        }
+        let mut cron_job = batch_v1::CronJob::edit(object);
+        let mut spec = cron_job.spec().create();
+        spec.concurrency_policy().set_default_zero("Allow");
+        spec.suspend().set_default(false);
+        spec.successful_jobs_history_limit().set_default(3);
+        spec.failed_jobs_history_limit().set_default(1);
+
+        let mut template = spec.job_template().create();
+        let mut job = template.spec().create();
+        pod_template::default(job.template());
+        job::default_conditions(job.pod_failure_policy());
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {

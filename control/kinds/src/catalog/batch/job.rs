@@ -45,33 +45,34 @@ pub(crate) struct Job;
 impl Strategy for Job {
     fn default(&self, object: &mut Value) {
         pod_template::default_labels(object);
-        let Some(spec) = json_fields::object_mut(object, "spec") else {
-            return;
-        };
-        pod_template::default(spec);
+        let mut job = batch_v1::Job::edit(object);
+        let mut spec = job.spec().create();
+        pod_template::default(spec.template());
 
-        let given = batch_v1::JobSpec::of(spec);
+        let given = spec.view();
         let per_index = given.backoff_limit_per_index().is_some();
         let has_failure_policy = given.pod_failure_policy().is_present();
         // With only `parallelism`, the Job is a work queue and `completions` stays unset.
-        if given.completions().is_none() && given.parallelism().is_none() {
-            json_fields::set_default(spec, "completions", 1);
+        if given.parallelism().is_none() {
+            spec.completions().set_default(1);
         }
-        json_fields::set_default(spec, "parallelism", 1);
+        spec.parallelism().set_default(1);
 
         // With a limit per index, the limit for the whole Job must not end it first.
-        json_fields::set_default(spec, "backoffLimit", if per_index { i32::MAX } else { 6 });
-        json_fields::set_default(spec, "completionMode", "NonIndexed");
-        json_fields::set_default(spec, "suspend", false);
-        json_fields::set_default(spec, "manualSelector", false);
+        spec.backoff_limit()
+            .set_default(if per_index { i32::MAX } else { 6 });
+        spec.completion_mode().set_default("NonIndexed");
+        spec.suspend().set_default(false);
+        spec.manual_selector().set_default(false);
+
         // A failure policy needs the exit codes, which a terminating pod does not have yet.
         let replacement = if has_failure_policy {
             "Failed"
         } else {
             "TerminatingOrFailed"
         };
-        json_fields::set_default(spec, "podReplacementPolicy", replacement);
-        default_conditions(spec);
+        spec.pod_replacement_policy().set_default(replacement);
+        default_conditions(spec.pod_failure_policy());
     }
 
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
@@ -252,29 +253,23 @@ impl Strategy for Job {
 /// Labels the pods with the name and uid of the job, and selects them by uid.
 fn generate_selector(job: &mut Value, uid: &str) {
     let name = batch_v1::Job::of(job).metadata().name().to_owned();
-    let Some(spec) = json_fields::object_mut(job, "spec") else {
-        return;
-    };
+    let mut job = batch_v1::Job::edit(job);
+    let mut spec = job.spec().create();
 
-    let selected = json_fields::object_mut(spec, "selector")
-        .and_then(|selector| json_fields::object_mut(selector, "matchLabels"));
-    if let Some(selected) = selected {
-        json_fields::set_default(selected, UID_LABEL, uid);
-    }
+    let mut selector = spec.selector().create();
+    selector
+        .match_labels()
+        .create()
+        .entry(UID_LABEL)
+        .set_default(uid);
 
-    let labels = json_fields::object_mut(spec, "template")
-        .and_then(|template| json_fields::object_mut(template, "metadata"))
-        .and_then(|metadata| json_fields::object_mut(metadata, "labels"));
-    if let Some(labels) = labels {
-        for (label, value) in [
-            (UID_LABEL, uid),
-            (OLD_UID_LABEL, uid),
-            (NAME_LABEL, &*name),
-            (OLD_NAME_LABEL, &*name),
-        ] {
-            json_fields::set_default(labels, label, value);
-        }
-    }
+    let mut template = spec.template().create();
+    let mut metadata = template.metadata().create();
+    let mut labels = metadata.labels().create();
+    labels.entry(UID_LABEL).set_default(uid);
+    labels.entry(OLD_UID_LABEL).set_default(uid);
+    labels.entry(NAME_LABEL).set_default(&name);
+    labels.entry(OLD_NAME_LABEL).set_default(name);
 }
 
 /// Pods of an indexed job are also host names.
@@ -387,13 +382,10 @@ fn keep_scheduling(allowed: &mut Value, new: core_v1::PodTemplateSpec<'_>) {
 }
 
 /// Pod conditions of a failure policy match `True` by default.
-pub(super) fn default_conditions(spec: &mut Value) {
-    let Some(policy) = spec.get_mut("podFailurePolicy") else {
-        return;
-    };
-    for rule in json_fields::items_mut(policy, "rules") {
-        for condition in json_fields::items_mut(rule, "onPodConditions") {
-            json_fields::set_default_zero(condition, "status", "True");
+pub(super) fn default_conditions(mut policy: batch_v1::PodFailurePolicySetter<'_>) {
+    for mut rule in policy.rules().iter_mut() {
+        for mut condition in rule.on_pod_conditions().iter_mut() {
+            condition.status().set_default_zero("True");
         }
     }
 }

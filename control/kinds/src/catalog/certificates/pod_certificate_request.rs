@@ -7,7 +7,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::certificates_v1;
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{labels_text, set_default};
+use crate::catalog::json_fields::labels_text;
 use crate::catalog::{Column, Strategy, checks, name_cell, published};
 
 pub(crate) const LIFETIME_S: std::ops::RangeInclusive<i64> = 3600..=91 * 86_400;
@@ -19,9 +19,8 @@ pub(crate) struct PodCertificateRequest;
 
 impl Strategy for PodCertificateRequest {
     fn default(&self, object: &mut Value) {
-        if let Some(spec) = object.get_mut("spec") {
-            set_default(spec, "maxExpirationSeconds", 86_400);
-        }
+        let mut request = certificates_v1::PodCertificateRequest::edit(object);
+        request.spec().max_expiration_seconds().set_default(86_400);
     }
 
     fn status_writes_metadata(&self) -> bool {

@@ -8,7 +8,7 @@ use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, Strategy};
-use crate::catalog::{addresses, age_cell, checks, field_rules, json_fields, name_cell};
+use crate::catalog::{addresses, age_cell, checks, field_rules, name_cell};
 
 static COLUMNS: [Column; 3] = [
     NAME_COLUMN,
@@ -21,9 +21,9 @@ pub(crate) struct Endpoints;
 
 impl Strategy for Endpoints {
     fn default(&self, object: &mut Value) {
-        for subset in json_fields::items_mut(object, "subsets") {
-            for port in json_fields::items_mut(subset, "ports") {
-                json_fields::set_default_zero(port, "protocol", "TCP");
+        for mut subset in core_v1::Endpoints::edit(object).subsets().iter_mut() {
+            for mut port in subset.ports().iter_mut() {
+                port.protocol().set_default_zero("TCP");
             }
         }
     }

@@ -174,14 +174,10 @@ impl Strategy for EventObject {
 
     fn default(&self, object: &mut Value) {
         // Upstream always returns these fields, and Go clients rely on them.
-        for field in ["reportingComponent", "reportingInstance"] {
-            crate::catalog::json_fields::set_default(object, field, "");
-        }
-        if !core_v1::Event::of(object).source().is_set()
-            && let Some(map) = object.as_object_mut()
-        {
-            map.insert("source".to_owned(), json!({}));
-        }
+        let mut event = core_v1::Event::edit(object);
+        event.reporting_component().set_default("");
+        event.reporting_instance().set_default("");
+        event.source().create();
     }
 }
 

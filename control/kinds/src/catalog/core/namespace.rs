@@ -33,15 +33,19 @@ pub struct Namespace;
 impl Strategy for Namespace {
     fn default(&self, object: &mut Value) {
         let name = typed::metadata(object).name().to_owned();
-        if let Some(labels) = json_fields::object_mut(object, "metadata")
-            .and_then(|m| json_fields::object_mut(m, "labels"))
-            && !name.is_empty()
-        {
-            labels[NAME_LABEL] = name.into();
+        let mut namespace = core_v1::Namespace::edit(object);
+
+        let mut metadata = namespace.metadata().create();
+        let mut labels = metadata.labels().create();
+        if !name.is_empty() {
+            labels.entry(NAME_LABEL).set(name);
         }
-        if let Some(status) = json_fields::object_mut(object, "status") {
-            json_fields::set_default_zero(status, "phase", "Active");
-        }
+
+        namespace
+            .status()
+            .create()
+            .phase()
+            .set_default_zero("Active");
     }
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {

@@ -12,9 +12,7 @@ use serde_json::{Value, json};
 use crate::catalog::core::persistent_volume_claim::{CLASS_ANNOTATION, or_unset};
 use crate::catalog::core::pod;
 use crate::catalog::field_rules::{no_backsteps, required, unsupported};
-use crate::catalog::json_fields::{
-    entries, items_mut, object_mut, remove, same, set_default, set_default_zero,
-};
+use crate::catalog::json_fields::{entries, items_mut, object_mut, remove, same};
 use crate::catalog::{
     AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, name_cell,
 };
@@ -95,21 +93,16 @@ pub(crate) struct PersistentVolume;
 
 impl Strategy for PersistentVolume {
     fn default(&self, object: &mut Value) {
-        if let Some(status) = object_mut(object, "status") {
-            set_default_zero(status, "phase", "Pending");
-        }
-        let Some(spec) = object_mut(object, "spec") else {
-            return;
-        };
-        set_default_zero(spec, "persistentVolumeReclaimPolicy", "Retain");
-        set_default(spec, "volumeMode", "Filesystem");
-        quantity::canonicalise_list(spec.get_mut("capacity"));
-        if let Some(source) = spec.get_mut("hostPath").filter(|source| source.is_object()) {
-            set_default(source, "type", "");
-        }
-        if let Some(source) = spec.get_mut("iscsi") {
-            set_default_zero(source, "iscsiInterface", "default");
-        }
+        let mut volume = core_v1::PersistentVolume::edit(object);
+        volume.status().create().phase().set_default_zero("Pending");
+
+        let mut spec = volume.spec().create();
+        spec.persistent_volume_reclaim_policy()
+            .set_default_zero("Retain");
+        spec.volume_mode().set_default("Filesystem");
+        quantity::canonicalise_list(spec.capacity().json_mut());
+        spec.host_path().type_().set_default("");
+        spec.iscsi().iscsi_interface().set_default_zero("default");
     }
 
     fn claims(&self, object: &Value) -> Vec<Claim> {

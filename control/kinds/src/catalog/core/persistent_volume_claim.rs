@@ -10,9 +10,7 @@ use crate::catalog::core::persistent_volume::{
     access_modes, access_modes_cell, class_name, quantity_cell, volume_mode,
 };
 use crate::catalog::core::pod;
-use crate::catalog::json_fields::{
-    keep_field, object_mut, remove, same, set, set_default, set_default_zero,
-};
+use crate::catalog::json_fields::{keep_field, remove, same, set};
 use crate::catalog::pod_resources::amounts;
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, checks};
 use crate::catalog::{age_cell, label_selector, name_cell};
@@ -45,28 +43,20 @@ static COLUMNS: [Column; 9] = [
 pub(crate) struct PersistentVolumeClaim;
 
 /// Defaults of claims, including those in templates.
-pub(crate) fn default(claim: &mut Value) {
-    if let Some(spec) = object_mut(claim, "spec") {
-        default_spec(spec);
-    }
-    if let Some(status) = object_mut(claim, "status") {
-        set_default_zero(status, "phase", "Pending");
-    }
+pub(crate) fn default(mut claim: core_v1::PersistentVolumeClaimSetter<'_>) {
+    default_spec(claim.spec().create());
+    claim.status().create().phase().set_default_zero("Pending");
 }
 
-pub(crate) fn default_spec(spec: &mut Value) {
-    set_default(spec, "volumeMode", "Filesystem");
-    for list in ["limits", "requests"] {
-        quantity::canonicalise_list(
-            spec.get_mut("resources")
-                .and_then(|resources| resources.get_mut(list)),
-        );
-    }
+pub(crate) fn default_spec(mut spec: core_v1::PersistentVolumeClaimSpecSetter<'_>) {
+    spec.volume_mode().set_default("Filesystem");
+    quantity::canonicalise_list(spec.resources().limits().json_mut());
+    quantity::canonicalise_list(spec.resources().requests().json_mut());
 }
 
 impl Strategy for PersistentVolumeClaim {
     fn default(&self, object: &mut Value) {
-        default(object);
+        default(core_v1::PersistentVolumeClaim::edit(object));
     }
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {

@@ -73,10 +73,10 @@ pub struct Pod;
 
 impl Strategy for Pod {
     fn default(&self, object: &mut Value) {
-        if let Some(spec) = json_fields::object_mut(object, "spec") {
-            defaults::pod_spec(spec);
-            defaults::pod_only(spec);
-        }
+        let mut pod = core_v1::Pod::edit(object);
+        let mut spec = pod.spec().create();
+        defaults::pod_spec(&mut spec);
+        defaults::pod_only(&mut spec);
 
         if let Some(status) = json_fields::object_mut(object, "status") {
             // Clients set either field. `podIP` wins, because old ones do not know the list.

@@ -16,13 +16,8 @@ pub(crate) const IMAGES_COLUMN: Column = Column::wide(
     "Images referenced by each container in the template.",
 );
 
-/// Defaults the pod spec of `owner.template`.
-pub(crate) fn default(owner: &mut Value) {
-    if let Some(spec) =
-        object_mut(owner, "template").and_then(|template| object_mut(template, "spec"))
-    {
-        pod::defaults::pod_spec(spec);
-    }
+pub(crate) fn default(template: core_v1::PodTemplateSpecSetter<'_>) {
+    pod::defaults::pod_spec(&mut template.create().spec().create());
 }
 
 /// Copies the labels of the template to an object without labels.

@@ -33,25 +33,21 @@ pub(crate) struct ReplicationController;
 
 impl Strategy for ReplicationController {
     fn default(&self, object: &mut Value) {
-        let labels = object.pointer("/spec/template/metadata/labels").cloned();
         pod_template::default_labels(object);
-        let Some(spec) = json_fields::object_mut(object, "spec") else {
-            return;
-        };
-        if core_v1::ReplicationControllerSpec::of(spec)
-            .template()
-            .is_present()
-        {
-            pod_template::default(spec);
+        let mut controller = core_v1::ReplicationController::edit(object);
+        let mut spec = controller.spec().create();
+        if spec.template().is_present() {
+            pod_template::default(spec.template());
         }
+        spec.replicas().set_default(1);
 
-        json_fields::set_default(spec, "replicas", 1);
-        if core_v1::ReplicationControllerSpec::of(spec)
-            .selector()
-            .is_empty()
-            && let Some(labels) = labels
-        {
-            spec["selector"] = labels;
+        let given = spec.view();
+        let labels = given.template().metadata().labels();
+        if given.selector().is_empty() && labels.is_present() {
+            let labels = labels.json().clone();
+            if let Some(selector) = spec.selector().create().json_mut() {
+                *selector = labels;
+            }
         }
     }
 

@@ -31,7 +31,9 @@ pub(crate) struct Secret;
 impl Strategy for Secret {
     /// `stringData` is write-only and overrides `data`.
     fn default(&self, object: &mut Value) {
-        json_fields::set_default_zero(object, "type", "Opaque");
+        core_v1::Secret::edit(object)
+            .type_()
+            .set_default_zero("Opaque");
         if let Some(Value::Object(plain)) = json_fields::remove(object, "stringData")
             && !plain.is_empty()
         {

@@ -13,9 +13,14 @@ use crate::catalog::{AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, St
 use crate::catalog::{age_cell, checks, json_fields, name_cell};
 
 mod allocate;
+mod types;
 mod validate;
 
 pub(crate) use allocate::{allocate, external_ips};
+use types::{ServiceType, is_external_name, is_headless, is_load_balancer};
+
+/// Three hours, upstream's default.
+const AFFINITY_S: i64 = 10_800;
 
 static COLUMNS: [Column; 7] = [
     NAME_COLUMN,
@@ -44,62 +49,68 @@ pub(crate) struct Service;
 
 impl Strategy for Service {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = json_fields::object_mut(object, "spec") else {
-            return;
-        };
-        json_fields::set_default_zero(spec, "type", "ClusterIP");
-        json_fields::set_default_zero(spec, "sessionAffinity", "None");
+        let mut service = core_v1::Service::edit(object);
+        let mut spec = service.spec().create();
+        spec.type_().set_default_zero("ClusterIP");
+        spec.session_affinity().set_default_zero("None");
 
-        let given = core_v1::ServiceSpec::of(spec);
-        let timeout_s = given
-            .session_affinity_config()
-            .client_ip()
-            .timeout_seconds();
-        if given.session_affinity() == "ClientIP" && timeout_s.is_none() {
-            // Three hours, upstream's default.
-            spec["sessionAffinityConfig"] = json!({"clientIP": {"timeoutSeconds": 10_800}});
-        }
-        if core_v1::ServiceSpec::of(spec).session_affinity() == "None" {
-            json_fields::remove(spec, "sessionAffinityConfig");
-        }
-
-        for port in json_fields::items_mut(spec, "ports") {
-            json_fields::set_default_zero(port, "protocol", "TCP");
-            let number = port.get("port").cloned().unwrap_or(Value::Null);
-            json_fields::set_default_zero(port, "targetPort", number);
+        match spec.view().session_affinity() {
+            "ClientIP" => {
+                let mut config = spec.session_affinity_config().create();
+                config
+                    .client_ip()
+                    .create()
+                    .timeout_seconds()
+                    .set_default(AFFINITY_S);
+            }
+            "None" => spec.session_affinity_config().remove(),
+            _ => {}
         }
 
-        if core_v1::ServiceSpec::of(spec).type_() == "ExternalName" {
-            json_fields::remove(spec, "internalTrafficPolicy");
+        for mut port in spec.ports().iter_mut() {
+            port.protocol().set_default_zero("TCP");
+            let number = port.port().json().clone();
+            port.target_port().set_default_zero(number);
+        }
+
+        if is_external_name(spec.view()) {
+            spec.internal_traffic_policy().remove();
         } else {
-            json_fields::set_default(spec, "internalTrafficPolicy", "Cluster");
+            spec.internal_traffic_policy().set_default("Cluster");
         }
-        if is_external(core_v1::ServiceSpec::of(spec)) {
-            json_fields::set_default_zero(spec, "externalTrafficPolicy", "Cluster");
+        if is_external(spec.view()) {
+            spec.external_traffic_policy().set_default_zero("Cluster");
         }
-        if core_v1::ServiceSpec::of(spec).type_() == "LoadBalancer" {
-            json_fields::set_default(spec, "allocateLoadBalancerNodePorts", true);
+        if is_load_balancer(spec.view()) {
+            spec.allocate_load_balancer_node_ports().set_default(true);
         }
     }
 
     fn choose_unset(&self, object: &mut Value) {
-        let Some(spec) = object.get_mut("spec") else {
+        let mut service = core_v1::Service::edit(object);
+        let mut spec = service.spec();
+        if let Some(json) = spec.json_mut() {
+            allocate::pair_cluster_ips(json);
+        }
+
+        let given = spec.view();
+        if !needs_cluster_ip(given) {
             return;
+        }
+        let family = if given.cluster_ip().contains(':') {
+            "IPv6"
+        } else {
+            "IPv4"
         };
-        allocate::pair_cluster_ips(spec);
-        if needs_cluster_ip(core_v1::ServiceSpec::of(spec)) {
-            let family = if core_v1::ServiceSpec::of(spec).cluster_ip().contains(':') {
-                "IPv6"
-            } else {
-                "IPv4"
-            };
-            let policy = if is_only_a_name(core_v1::ServiceSpec::of(spec)) {
-                "RequireDualStack"
-            } else {
-                "SingleStack"
-            };
-            json_fields::set_default(spec, "ipFamilyPolicy", policy);
-            json_fields::set_default(spec, "ipFamilies", json!([family]));
+        let policy = if is_only_a_name(given) {
+            "RequireDualStack"
+        } else {
+            "SingleStack"
+        };
+
+        spec.ip_family_policy().set_default(policy);
+        if !spec.ip_families().is_present() {
+            spec.ip_families().set_items([family]);
         }
     }
 
@@ -211,30 +222,33 @@ impl Strategy for Service {
 
 /// Whether Services of this type have a cluster IP.
 pub(super) fn needs_cluster_ip(spec: core_v1::ServiceSpec<'_>) -> bool {
-    matches!(spec.type_(), "ClusterIP" | "NodePort" | "LoadBalancer")
+    ServiceType::of(spec).is_some_and(|type_| type_ != ServiceType::ExternalName)
 }
 
 /// Whether Services of this type have node ports.
 pub(super) fn needs_node_port(spec: core_v1::ServiceSpec<'_>) -> bool {
-    matches!(spec.type_(), "NodePort" | "LoadBalancer")
+    matches!(
+        ServiceType::of(spec),
+        Some(ServiceType::NodePort | ServiceType::LoadBalancer)
+    )
 }
 
 /// Whether the Service has neither an address nor a selector. Its endpoints may then be of any
 /// family, also of one that the cluster lacks.
 fn is_only_a_name(spec: core_v1::ServiceSpec<'_>) -> bool {
-    spec.cluster_ip() == "None" && spec.selector().is_empty()
+    is_headless(spec) && spec.selector().is_empty()
 }
 
 /// Whether the Service takes traffic from outside the cluster.
 fn is_external(spec: core_v1::ServiceSpec<'_>) -> bool {
-    needs_node_port(spec) || (spec.type_() == "ClusterIP" && !spec.external_ips().is_empty())
+    needs_node_port(spec) || (needs_cluster_ip(spec) && !spec.external_ips().is_empty())
 }
 
 fn external_addresses(service: core_v1::Service<'_>) -> String {
     let mut addresses: Vec<&str> = service.spec().external_ips().iter().collect();
-    match service.spec().type_() {
-        "ExternalName" => return service.spec().external_name().to_owned(),
-        "LoadBalancer" => {
+    match ServiceType::of(service.spec()) {
+        Some(ServiceType::ExternalName) => return service.spec().external_name().to_owned(),
+        Some(ServiceType::LoadBalancer) => {
             let ingress = service.status().load_balancer().ingress().iter();
             let names = ingress.map(|point| match point.ip() {
                 "" => point.hostname(),

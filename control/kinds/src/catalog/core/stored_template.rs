@@ -23,7 +23,7 @@ pub(crate) struct PodTemplate;
 
 impl Strategy for PodTemplate {
     fn default(&self, object: &mut Value) {
-        pod_template::default(object);
+        pod_template::default(core_v1::PodTemplate::edit(object).template());
     }
 
     fn prepare_for_create(&self, _object: &mut Value, _ctx: &Context) {}

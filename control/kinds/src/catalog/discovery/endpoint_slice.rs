@@ -25,9 +25,9 @@ pub(crate) struct EndpointSlice;
 
 impl Strategy for EndpointSlice {
     fn default(&self, object: &mut Value) {
-        for port in json_fields::items_mut(object, "ports") {
-            json_fields::set_default(port, "name", "");
-            json_fields::set_default(port, "protocol", "TCP");
+        for mut port in discovery_v1::EndpointSlice::edit(object).ports().iter_mut() {
+            port.name().set_default("");
+            port.protocol().set_default("TCP");
         }
     }
 

@@ -8,7 +8,7 @@ use kontiki_schema::typed::events_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::core;
-use crate::catalog::json_fields::{is_set, remove, set, set_default};
+use crate::catalog::json_fields::{is_set, remove, set};
 use crate::catalog::{Column, Strategy, checks};
 
 /// Names in this version and in `v1`, which is the stored one.
@@ -51,7 +51,7 @@ impl EventObject {
 
 impl Strategy for EventObject {
     fn default(&self, object: &mut Value) {
-        set_default(object, "deprecatedSource", json!({}));
+        events_v1::Event::edit(object).deprecated_source().create();
     }
 
     fn has_generation(&self) -> bool {

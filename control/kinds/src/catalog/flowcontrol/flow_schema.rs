@@ -6,7 +6,7 @@ use kontiki_schema::typed::{Items, flowcontrol_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::field_rules::unsupported;
-use crate::catalog::json_fields::{object_mut, or_none, set_default_zero};
+use crate::catalog::json_fields::or_none;
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 const PRECEDENCE_MAX: i64 = 10_000;
@@ -33,9 +33,12 @@ pub(crate) struct FlowSchema;
 
 impl Strategy for FlowSchema {
     fn default(&self, object: &mut Value) {
-        if let Some(spec) = object_mut(object, "spec") {
-            set_default_zero(spec, "matchingPrecedence", 1000);
-        }
+        let mut schema = flowcontrol_v1::FlowSchema::edit(object);
+        schema
+            .spec()
+            .create()
+            .matching_precedence()
+            .set_default_zero(1000);
     }
 
     fn status_writes_metadata(&self) -> bool {

@@ -5,7 +5,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::flowcontrol_v1;
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{integer, set_default, set_default_zero, text};
+use crate::catalog::json_fields::{integer, text};
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 const QUEUES_MAX: i64 = 10_000_000;
@@ -15,17 +15,22 @@ pub(crate) struct PriorityLevelConfiguration;
 
 impl Strategy for PriorityLevelConfiguration {
     fn default(&self, object: &mut Value) {
-        for (part, shares) in [("exempt", 0), ("limited", 30)] {
-            if let Some(part) = object.pointer_mut(&format!("/spec/{part}")) {
-                set_default(part, "nominalConcurrencyShares", shares);
-                set_default(part, "lendablePercent", 0);
-            }
-        }
-        if let Some(queuing) = object.pointer_mut("/spec/limited/limitResponse/queuing") {
-            for (field, default) in [("queues", 64), ("handSize", 8), ("queueLengthLimit", 50)] {
-                set_default_zero(queuing, field, default);
-            }
-        }
+        let mut level = flowcontrol_v1::PriorityLevelConfiguration::edit(object);
+        let mut spec = level.spec();
+
+        let mut exempt = spec.exempt();
+        exempt.nominal_concurrency_shares().set_default(0);
+        exempt.lendable_percent().set_default(0);
+
+        let mut limited = spec.limited();
+        limited.nominal_concurrency_shares().set_default(30);
+        limited.lendable_percent().set_default(0);
+
+        let mut response = limited.limit_response();
+        let mut queuing = response.queuing();
+        queuing.queues().set_default_zero(64);
+        queuing.hand_size().set_default_zero(8);
+        queuing.queue_length_limit().set_default_zero(50);
     }
 
     fn status_writes_metadata(&self) -> bool {

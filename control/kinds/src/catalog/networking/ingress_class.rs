@@ -6,7 +6,6 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{core_v1, networking_v1};
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::set_default;
 use crate::catalog::{Column, Strategy, age_cell, checks, published};
 
 const CONTROLLER_LENGTH_MAX: usize = 250;
@@ -16,9 +15,8 @@ pub struct IngressClass;
 
 impl Strategy for IngressClass {
     fn default(&self, object: &mut Value) {
-        if let Some(parameters) = object.pointer_mut("/spec/parameters") {
-            set_default(parameters, "scope", "Cluster");
-        }
+        let mut class = networking_v1::IngressClass::edit(object);
+        class.spec().parameters().scope().set_default("Cluster");
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {

@@ -7,7 +7,6 @@ use kontiki_schema::typed::{Items, networking_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::addresses::Block;
-use crate::catalog::json_fields::{items_mut, object_mut, set_default};
 use crate::catalog::{
     Column, Strategy, age_cell, checks, field_rules, label_selector, name_cell, published,
 };
@@ -20,22 +19,28 @@ pub(crate) struct NetworkPolicy;
 
 impl Strategy for NetworkPolicy {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else {
-            return;
+        let mut policy = networking_v1::NetworkPolicy::edit(object);
+        let mut spec = policy.spec().create();
+        spec.pod_selector().create();
+
+        let default_port = |mut port: networking_v1::NetworkPolicyPortSetter<'_>| {
+            port.protocol().set_default("TCP");
         };
-        set_default(spec, "podSelector", json!({}));
-        for direction in ["ingress", "egress"] {
-            for rule in items_mut(spec, direction) {
-                for port in items_mut(rule, "ports") {
-                    set_default(port, "protocol", "TCP");
-                }
-            }
+        for mut rule in spec.ingress().iter_mut() {
+            rule.ports().iter_mut().for_each(default_port);
         }
+        for mut rule in spec.egress().iter_mut() {
+            rule.ports().iter_mut().for_each(default_port);
+        }
+
         // Every policy restricts ingress by default, but egress only if it has such rules.
-        let given = networking_v1::NetworkPolicySpec::of(spec);
-        if given.policy_types().is_empty() {
-            let count = if given.egress().is_empty() { 1 } else { 2 };
-            spec["policyTypes"] = json!(&TYPES[..count]);
+        if spec.view().policy_types().is_empty() {
+            let count = if spec.view().egress().is_empty() {
+                1
+            } else {
+                2
+            };
+            spec.policy_types().set_items(TYPES.into_iter().take(count));
         }
     }
 

@@ -6,7 +6,6 @@ use kontiki_schema::typed::rbac_v1;
 use serde_json::Value;
 
 use super::GROUP;
-use crate::catalog::json_fields::{items_mut, object_mut, set_default_zero};
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 #[derive(Debug)]
@@ -16,12 +15,17 @@ pub(crate) struct RoleBinding {
 
 impl Strategy for RoleBinding {
     fn default(&self, object: &mut Value) {
-        if let Some(role) = object_mut(object, "roleRef") {
-            set_default_zero(role, "apiGroup", GROUP);
-        }
-        for subject in items_mut(object, "subjects") {
-            if matches!(rbac_v1::Subject::of(subject).kind(), "User" | "Group") {
-                set_default_zero(subject, "apiGroup", GROUP);
+        // A ClusterRoleBinding has the same fields.
+        let mut binding = rbac_v1::RoleBinding::edit(object);
+        binding
+            .role_ref()
+            .create()
+            .api_group()
+            .set_default_zero(GROUP);
+
+        for mut subject in binding.subjects().iter_mut() {
+            if matches!(subject.view().kind(), "User" | "Group") {
+                subject.api_group().set_default_zero(GROUP);
             }
         }
     }

@@ -6,7 +6,7 @@ use kontiki_schema::typed::resource_v1;
 use serde_json::Value;
 
 use super::fields;
-use crate::catalog::json_fields::{drop_status, keep_field, set, set_default};
+use crate::catalog::json_fields::{drop_status, keep_field, set};
 use crate::catalog::{Column, Context, Strategy, age, age_cell, checks, name_cell, published};
 
 #[derive(Debug)]
@@ -73,9 +73,11 @@ impl Strategy for DeviceTaintRule {
 }
 
 fn date_taint(rule: &mut Value, ctx: &Context) {
-    if let Some(taint) = rule.pointer_mut("/spec/taint") {
-        set_default(taint, "timeAdded", ctx.now.as_str());
-    }
+    let mut rule = resource_v1::DeviceTaintRule::edit(rule);
+    rule.spec()
+        .taint()
+        .time_added()
+        .set_default(ctx.now.as_str());
 }
 
 fn validate(object: &Value) -> Vec<FieldError> {

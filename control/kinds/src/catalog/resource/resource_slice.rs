@@ -8,7 +8,6 @@ use kontiki_schema::typed::resource_v1;
 use serde_json::{Value, json};
 
 use super::{device, fields, gated};
-use crate::catalog::json_fields::{items_mut, set_default};
 use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
 
 const DEVICES_MAX: usize = 128;
@@ -27,12 +26,13 @@ impl Strategy for ResourceSlice {
     fn prepare_for_update(&self, new: &mut Value, old: &Value, ctx: &Context) {
         gated::drop_new(gated::OF_SLICE, new, old);
 
-        let Some(spec) = new.get_mut("spec") else {
-            return;
-        };
-        for device in items_mut(spec, "devices") {
-            for taint in items_mut(device, "taints") {
-                set_default(taint, "timeAdded", ctx.now.as_str());
+        for mut device in resource_v1::ResourceSlice::edit(new)
+            .spec()
+            .devices()
+            .iter_mut()
+        {
+            for mut taint in device.taints().iter_mut() {
+                taint.time_added().set_default(ctx.now.as_str());
             }
         }
     }

@@ -4,7 +4,6 @@ use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::scheduling_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::set_default;
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 /// The classes that every cluster has, and that only the system creates.
@@ -20,9 +19,12 @@ pub(crate) struct PriorityClass;
 
 impl Strategy for PriorityClass {
     fn default(&self, object: &mut Value) {
-        set_default(object, "preemptionPolicy", "PreemptLowerPriority");
+        let mut class = scheduling_v1::PriorityClass::edit(object);
+        class
+            .preemption_policy()
+            .set_default("PreemptLowerPriority");
         // Go's encoder always writes this field.
-        set_default(object, "value", 0);
+        class.value().set_default(0);
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -5,7 +5,7 @@ use kontiki_schema::typed::{Items, storage_v1};
 use serde_json::{Value, json};
 
 use super::duplicates;
-use crate::catalog::json_fields::{object_mut, or_none, set_default};
+use crate::catalog::json_fields::or_none;
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 const TOKEN_LIFETIME_MIN_S: i64 = 600;
@@ -16,26 +16,19 @@ pub(crate) struct CsiDriver;
 
 impl Strategy for CsiDriver {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else {
-            return;
-        };
-        set_default(spec, "attachRequired", true);
-        set_default(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
-        for field in [
-            "podInfoOnMount",
-            "storageCapacity",
-            "requiresRepublish",
-            "seLinuxMount",
-            "preventPodSchedulingIfMissing",
-        ] {
-            set_default(spec, field, false);
-        }
+        let mut driver = storage_v1::CSIDriver::edit(object);
+        let mut spec = driver.spec().create();
+        spec.attach_required().set_default(true);
+        spec.fs_group_policy()
+            .set_default("ReadWriteOnceWithFSType");
+        spec.pod_info_on_mount().set_default(false);
+        spec.storage_capacity().set_default(false);
+        spec.requires_republish().set_default(false);
+        spec.se_linux_mount().set_default(false);
+        spec.prevent_pod_scheduling_if_missing().set_default(false);
 
-        if storage_v1::CSIDriverSpec::of(spec)
-            .volume_lifecycle_modes()
-            .is_empty()
-        {
-            spec["volumeLifecycleModes"] = json!(["Persistent"]);
+        if spec.view().volume_lifecycle_modes().is_empty() {
+            spec.volume_lifecycle_modes().set_items(["Persistent"]);
         }
     }
 

@@ -8,7 +8,6 @@ use kontiki_schema::typed::{Items, core_v1, storage_v1};
 use serde_json::Value;
 
 use super::duplicates;
-use crate::catalog::json_fields::set_default;
 use crate::catalog::{Column, Strategy, age_cell, checks, published};
 
 /// Makes a class the default one.
@@ -26,8 +25,9 @@ pub struct StorageClass;
 
 impl Strategy for StorageClass {
     fn default(&self, object: &mut Value) {
-        set_default(object, "reclaimPolicy", "Delete");
-        set_default(object, "volumeBindingMode", "Immediate");
+        let mut class = storage_v1::StorageClass::edit(object);
+        class.reclaim_policy().set_default("Delete");
+        class.volume_binding_mode().set_default("Immediate");
     }
 
     fn has_generation(&self) -> bool {

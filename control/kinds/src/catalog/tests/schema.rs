@@ -85,7 +85,9 @@ fn stored_objects_match_their_schema() {
 fn the_token_volume_matches_its_schema() {
     let mut spec = object("{containers: [{name: a, image: b}]}");
     crate::admission::service_account::mount_token(&mut spec, "x7k2p");
-    pod::defaults::pod_spec(&mut spec);
+    pod::defaults::pod_spec(&mut kontiki_schema::typed::core_v1::PodSpec::edit(
+        &mut spec,
+    ));
     let typed: core::PodSpec =
         serde_json::from_value(spec.clone()).expect("a spec of the schema's types");
     assert_eq!(serde_json::to_value(typed).expect("JSON"), spec);

@@ -2,208 +2,182 @@
 
 use kontiki_rules::quantity;
 use kontiki_schema::typed::core_v1;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::catalog::core::persistent_volume_claim as claim;
-use crate::catalog::json_fields::{at_mut, items_mut, object_mut, set_default, set_default_zero};
+
+const FILE_MODE: i64 = 0o644;
 
 /// Defaults of every pod spec, including those in templates.
-pub(crate) fn pod_spec(spec: &mut Value) {
-    set_default_zero(spec, "restartPolicy", "Always");
-    set_default(spec, "terminationGracePeriodSeconds", 30);
-    set_default_zero(spec, "dnsPolicy", "ClusterFirst");
-    set_default(spec, "securityContext", json!({}));
-    set_default_zero(spec, "schedulerName", "default-scheduler");
+pub(crate) fn pod_spec(spec: &mut core_v1::PodSpecSetter<'_>) {
+    spec.restart_policy().set_default_zero("Always");
+    spec.termination_grace_period_seconds().set_default(30);
+    spec.dns_policy().set_default_zero("ClusterFirst");
+    spec.security_context().create();
+    spec.scheduler_name().set_default_zero("default-scheduler");
     service_account(spec);
 
-    for list in ["/resources/limits", "/resources/requests", "/overhead"] {
-        quantity::canonicalise_list(at_mut(spec, list));
-    }
-    for list in ["initContainers", "containers", "ephemeralContainers"] {
-        for item in items_mut(spec, list) {
-            container(item);
+    canonicalise(spec.resources());
+    quantity::canonicalise_list(spec.overhead().json_mut());
+
+    spec.init_containers().iter_mut().for_each(container);
+    spec.containers().iter_mut().for_each(container);
+    for mut ephemeral in spec.ephemeral_containers().iter_mut() {
+        // An ephemeral container has all the fields of a container.
+        if let Some(json) = ephemeral.json_mut() {
+            container(core_v1::Container::edit(json));
         }
     }
-    for item in items_mut(spec, "volumes") {
-        volume(item);
-    }
+
+    spec.volumes().iter_mut().for_each(volume);
 }
 
 /// Defaults that only apply to pods, not to templates.
-pub(crate) fn pod_only(spec: &mut Value) {
-    set_default(spec, "enableServiceLinks", true);
-    if core_v1::PodSpec::of(spec)
-        .termination_grace_period_seconds()
-        .is_some_and(|seconds| seconds < 0)
-    {
-        spec["terminationGracePeriodSeconds"] = 1.into();
+pub(crate) fn pod_only(spec: &mut core_v1::PodSpecSetter<'_>) {
+    spec.enable_service_links().set_default(true);
+    let grace_period_s = spec.view().termination_grace_period_seconds();
+    if grace_period_s.is_some_and(|seconds| seconds < 0) {
+        spec.termination_grace_period_seconds().set(1);
     }
 
-    let host_network = core_v1::PodSpec::of(spec).host_network();
-    for list in ["initContainers", "containers"] {
-        for item in items_mut(spec, list) {
-            requests_from_limits(item);
-            if !host_network {
-                continue;
-            }
-            for port in items_mut(item, "ports") {
-                let same = core_v1::ContainerPort::of(port).container_port();
-                set_default_zero(port, "hostPort", same);
-            }
+    let host_network = spec.view().host_network();
+    let default = |mut container: core_v1::ContainerSetter<'_>| {
+        requests_from_limits(container.resources());
+        if host_network {
+            container.ports().iter_mut().for_each(host_port);
         }
-    }
+    };
+    spec.init_containers().iter_mut().for_each(default);
+    spec.containers().iter_mut().for_each(default);
+}
+
+fn host_port(mut port: core_v1::ContainerPortSetter<'_>) {
+    let same = port.view().container_port();
+    port.host_port().set_default_zero(same);
 }
 
 /// `serviceAccount` is the deprecated alias of `serviceAccountName`, which takes precedence.
-fn service_account(spec: &mut Value) {
-    let given = core_v1::PodSpec::of(spec);
+fn service_account(spec: &mut core_v1::PodSpecSetter<'_>) {
+    let given = spec.view();
     match (given.service_account_name(), given.service_account()) {
         (name, alias) if name == alias => {}
-        ("", alias) => spec["serviceAccountName"] = alias.into(),
-        (name, _) => spec["serviceAccount"] = name.into(),
-    }
-}
-
-fn container(container: &mut Value) {
-    let policy = if is_latest(core_v1::Container::of(container).image()) {
-        "Always"
-    } else {
-        "IfNotPresent"
-    };
-    set_default_zero(container, "imagePullPolicy", policy);
-    set_default_zero(container, "terminationMessagePath", "/dev/termination-log");
-    set_default_zero(container, "terminationMessagePolicy", "File");
-
-    set_default(container, "resources", json!({}));
-    for list in ["limits", "requests"] {
-        quantity::canonicalise_list(container["resources"].get_mut(list));
-    }
-    for port in items_mut(container, "ports") {
-        set_default_zero(port, "protocol", "TCP");
-    }
-    for variable in items_mut(container, "env") {
-        if let Some(field_ref) = at_mut(variable, "/valueFrom/fieldRef") {
-            set_default_zero(field_ref, "apiVersion", "v1");
+        ("", alias) => {
+            let alias = alias.to_owned();
+            spec.service_account_name().set(alias);
         }
-    }
-
-    for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        if let Some(item) = container.get_mut(name).filter(|probe| probe.is_object()) {
-            probe(item);
-        }
-    }
-    for hook in ["/lifecycle/postStart/httpGet", "/lifecycle/preStop/httpGet"] {
-        if let Some(action) = at_mut(container, hook) {
-            http_get(action);
+        (name, _) => {
+            let name = name.to_owned();
+            spec.service_account().set(name);
         }
     }
 }
 
-fn probe(probe: &mut Value) {
-    set_default_zero(probe, "timeoutSeconds", 1);
-    set_default_zero(probe, "periodSeconds", 10);
-    set_default_zero(probe, "successThreshold", 1);
-    set_default_zero(probe, "failureThreshold", 3);
-    if let Some(action) = probe.get_mut("httpGet") {
-        http_get(action);
+fn container(mut container: core_v1::ContainerSetter<'_>) {
+    let policy = pull_policy(container.view().image());
+    container.image_pull_policy().set_default_zero(policy);
+    container
+        .termination_message_path()
+        .set_default_zero("/dev/termination-log");
+    container
+        .termination_message_policy()
+        .set_default_zero("File");
+
+    canonicalise(container.resources().create());
+    for mut port in container.ports().iter_mut() {
+        port.protocol().set_default_zero("TCP");
     }
-    if let Some(action) = probe.get_mut("grpc") {
-        set_default(action, "service", "");
+    for mut variable in container.env().iter_mut() {
+        field_selector(variable.value_from().field_ref());
     }
+
+    probe(container.liveness_probe());
+    probe(container.readiness_probe());
+    probe(container.startup_probe());
+    http_get(container.lifecycle().post_start().http_get());
+    http_get(container.lifecycle().pre_stop().http_get());
 }
 
-fn http_get(action: &mut Value) {
-    set_default_zero(action, "path", "/");
-    set_default_zero(action, "scheme", "HTTP");
+fn canonicalise(mut resources: core_v1::ResourceRequirementsSetter<'_>) {
+    quantity::canonicalise_list(resources.limits().json_mut());
+    quantity::canonicalise_list(resources.requests().json_mut());
 }
 
-fn volume(volume: &mut Value) {
-    let Some(map) = volume.as_object() else {
-        return;
-    };
-    if map
-        .iter()
-        .all(|(key, source)| key == "name" || source.is_null())
-    {
-        volume["emptyDir"] = json!({});
+fn probe(mut probe: core_v1::ProbeSetter<'_>) {
+    probe.timeout_seconds().set_default_zero(1);
+    probe.period_seconds().set_default_zero(10);
+    probe.success_threshold().set_default_zero(1);
+    probe.failure_threshold().set_default_zero(3);
+
+    http_get(probe.http_get());
+    probe.grpc().service().set_default("");
+}
+
+fn http_get(mut action: core_v1::HTTPGetActionSetter<'_>) {
+    action.path().set_default_zero("/");
+    action.scheme().set_default_zero("HTTP");
+}
+
+fn field_selector(mut selector: core_v1::ObjectFieldSelectorSetter<'_>) {
+    selector.api_version().set_default_zero("v1");
+}
+
+fn volume(mut volume: core_v1::VolumeSetter<'_>) {
+    if !has_source(volume.json()) {
+        volume.empty_dir().create();
     }
 
-    for source in ["secret", "configMap", "downwardAPI", "projected"] {
-        if let Some(source) = volume.get_mut(source).filter(|s| s.is_object()) {
-            set_default(source, "defaultMode", 0o644);
+    volume.secret().default_mode().set_default(FILE_MODE);
+    volume.config_map().default_mode().set_default(FILE_MODE);
+    volume.downward_api().default_mode().set_default(FILE_MODE);
+    volume.projected().default_mode().set_default(FILE_MODE);
+    volume.host_path().type_().set_default("");
+    volume.iscsi().iscsi_interface().set_default_zero("default");
+
+    let mut ephemeral = volume.ephemeral();
+    let mut template = ephemeral.volume_claim_template();
+    template.metadata().create();
+    claim::default_spec(template.spec().create());
+
+    let policy = pull_policy(volume.view().image().reference());
+    volume.image().pull_policy().set_default_zero(policy);
+
+    for mut item in volume.downward_api().items().iter_mut() {
+        field_selector(item.field_ref());
+    }
+    for mut source in volume.projected().sources().iter_mut() {
+        source
+            .service_account_token()
+            .expiration_seconds()
+            .set_default(3600);
+        for mut item in source.downward_api().items().iter_mut() {
+            field_selector(item.field_ref());
         }
     }
-    if let Some(source) = volume.get_mut("hostPath").filter(|s| s.is_object()) {
-        set_default(source, "type", "");
-    }
-    if let Some(source) = volume.get_mut("iscsi") {
-        set_default_zero(source, "iscsiInterface", "default");
-    }
-    claims_and_images(volume);
-
-    if let Some(source) = volume.get_mut("downwardAPI") {
-        downward_items(source);
-    }
-    if let Some(projected) = volume.get_mut("projected") {
-        for source in items_mut(projected, "sources") {
-            if let Some(token) = source
-                .get_mut("serviceAccountToken")
-                .filter(|s| s.is_object())
-            {
-                set_default(token, "expirationSeconds", 3600);
-            }
-            if let Some(source) = source.get_mut("downwardAPI") {
-                downward_items(source);
-            }
-        }
-    }
 }
 
-/// Volumes that have more to default than file modes.
-fn claims_and_images(volume: &mut Value) {
-    if let Some(template) = at_mut(volume, "/ephemeral/volumeClaimTemplate") {
-        set_default(template, "metadata", json!({}));
-        object_mut(template, "spec")
-            .into_iter()
-            .for_each(claim::default_spec);
-    }
-    if let Some(image) = volume.get_mut("image").filter(|image| image.is_object()) {
-        let policy = if is_latest(core_v1::ImageVolumeSource::of(image).reference()) {
-            "Always"
-        } else {
-            "IfNotPresent"
-        };
-        set_default_zero(image, "pullPolicy", policy);
-    }
-}
-
-fn downward_items(source: &mut Value) {
-    for item in items_mut(source, "items") {
-        if let Some(field_ref) = item.get_mut("fieldRef").filter(|f| f.is_object()) {
-            set_default_zero(field_ref, "apiVersion", "v1");
-        }
-    }
+fn has_source(volume: &Value) -> bool {
+    let mut fields = volume.as_object().into_iter().flatten();
+    fields.any(|(key, source)| key != "name" && !source.is_null())
 }
 
 /// A missing request defaults to the limit.
-fn requests_from_limits(container: &mut Value) {
-    let Some(limits) = core_v1::Container::of(container)
-        .resources()
-        .limits()
-        .json()
-        .as_object()
-        .cloned()
-    else {
+fn requests_from_limits(mut resources: core_v1::ResourceRequirementsSetter<'_>) {
+    let limits = resources.view().limits().json().as_object();
+    let Some(limits) = limits.filter(|limits| !limits.is_empty()).cloned() else {
         return;
     };
-    if limits.is_empty() {
-        return;
-    }
-    let Some(requests) = object_mut(&mut container["resources"], "requests") else {
-        return;
-    };
+
+    let mut requests = resources.requests().create();
     for (name, limit) in limits {
-        set_default(requests, &name, limit);
+        requests.entry(&name).set_default(limit);
+    }
+}
+
+fn pull_policy(image: &str) -> &'static str {
+    if is_latest(image) {
+        "Always"
+    } else {
+        "IfNotPresent"
     }
 }
 
@@ -226,8 +200,8 @@ mod tests {
 
     fn defaulted(spec: &str) -> String {
         let mut spec = object(spec);
-        pod_spec(&mut spec);
-        pod_only(&mut spec);
+        pod_spec(&mut core_v1::PodSpec::edit(&mut spec));
+        pod_only(&mut core_v1::PodSpec::edit(&mut spec));
         yaml(&spec)
     }
 

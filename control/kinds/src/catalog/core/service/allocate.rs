@@ -12,6 +12,8 @@ use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
+use super::types::{FamilyPolicy, declines_node_ports, has_health_port};
+use super::types::{is_headless, is_load_balancer, is_single_stack};
 use super::{is_external, is_only_a_name, needs_cluster_ip, needs_node_port};
 use crate::catalog::json_fields::{self, integer};
 use crate::catalog::service_ranges::{ClusterIps, probe, seed};
@@ -24,7 +26,7 @@ pub(super) fn claims(service: core_v1::Service<'_>) -> Vec<Claim> {
         .collect();
     claims.extend(node_ports_of(service.spec()).map(Claim::NodePort));
     claims.extend(external_ips(service).map(Claim::ExternalAddress));
-    if service.spec().type_() == "LoadBalancer" || !service.spec().external_ips().is_empty() {
+    if is_load_balancer(service.spec()) || !service.spec().external_ips().is_empty() {
         let ports = service.spec().ports().iter().map(|port| port.port());
         claims.extend(ports.map(Claim::ExternalPort));
     }
@@ -66,11 +68,15 @@ pub(crate) fn allocate(
             .ends_with("DualStack")
         {
             let is_v6_first = spec.ip_families().first() == Some("IPv6");
-            service["spec"]["ipFamilies"] = json!(if is_v6_first {
+            let families = if is_v6_first {
                 ["IPv6", "IPv4"]
             } else {
                 ["IPv4", "IPv6"]
-            });
+            };
+            core_v1::Service::edit(service)
+                .spec()
+                .ip_families()
+                .set_items(families);
         }
     } else if needs_cluster_ip(spec) {
         match networks(spec, ranges) {
@@ -145,7 +151,7 @@ fn networks(
     let mut errors = Vec::from_iter(single_stack_error(spec));
     let policy = spec.ip_family_policy().unwrap_or_default();
     let is_dual = policy.ends_with("DualStack");
-    if policy == "RequireDualStack" && ranges.services.ipv6.is_none() {
+    if FamilyPolicy::of(spec) == Some(FamilyPolicy::RequireDual) && ranges.services.ipv6.is_none() {
         let detail = "this cluster is not configured for dual-stack services";
         errors.push(FieldError::invalid(
             "spec.ipFamilyPolicy",
@@ -202,7 +208,7 @@ fn cluster_ips(
                 .collect::<Value>(),
         );
     }
-    if core_v1::Service::of(service).spec().cluster_ip() == "None" {
+    if is_headless(core_v1::Service::of(service).spec()) {
         return Ok(());
     }
 
@@ -294,31 +300,27 @@ fn node_ports(
             || taken.contains(&Claim::ExternalPort(port))
     };
     let mut free = candidates(ranges, &ctx.uid).filter(|port| !is_used(*port as i64));
-    let mut fill = |object: &mut Value, field: &str| {
-        if object[field].as_i64().unwrap_or(0) == 0 {
-            let number = free.next().ok_or_else(|| {
-                ApiError::internal("failed to allocate a nodePort: range is full")
-            })?;
-            object[field] = number.into();
-        }
-        Ok(())
+    let mut next_free = || match free.next() {
+        Some(number) => Ok(number as i64),
+        None => Err(ApiError::internal(
+            "failed to allocate a nodePort: range is full",
+        )),
     };
 
-    let spec = &mut service["spec"];
-    if has_health_port(core_v1::ServiceSpec::of(spec)) {
-        fill(spec, "healthCheckNodePort")?;
+    let mut service = core_v1::Service::edit(service);
+    let mut spec = service.spec();
+    if has_health_port(spec.view()) && spec.view().health_check_node_port() == 0 {
+        spec.health_check_node_port().set(next_free()?);
     }
-
-    if core_v1::ServiceSpec::of(spec).type_() == "LoadBalancer"
-        && core_v1::ServiceSpec::of(spec).allocate_load_balancer_node_ports() == Some(false)
-    {
+    if declines_node_ports(spec.view()) {
         return Ok(());
     }
 
     // A port has the same node port for all its protocols, unless another port has taken that.
     let mut by_port = HashMap::new();
     let mut assigned = HashSet::new();
-    for port in core_v1::ServiceSpec::of(spec)
+    for port in spec
+        .view()
         .ports()
         .iter()
         .filter(|port| port.node_port() != 0)
@@ -327,23 +329,18 @@ fn node_ports(
         assigned.insert((port.protocol().to_owned(), port.node_port()));
     }
 
-    for port in json_fields::items_mut(spec, "ports") {
-        let given = core_v1::ServicePort::of(port);
-        let number = given.port();
-        let protocol = given.protocol().to_owned();
+    for mut port in spec.ports().iter_mut() {
+        let given = port.view();
         if given.node_port() != 0 {
             continue;
         }
 
-        match by_port.get(&number) {
-            Some(&shared) if assigned.insert((protocol, shared)) => {
-                port["nodePort"] = shared.into()
-            }
-            _ => fill(port, "nodePort")?,
-        }
-        by_port
-            .entry(number)
-            .or_insert(core_v1::ServicePort::of(port).node_port());
+        let node_port = match by_port.get(&given.port()) {
+            Some(&shared) if assigned.insert((given.protocol().to_owned(), shared)) => shared,
+            _ => next_free()?,
+        };
+        by_port.entry(given.port()).or_insert(node_port);
+        port.node_port().set(node_port);
     }
     Ok(())
 }
@@ -360,10 +357,6 @@ fn candidates(ranges: &Ranges, uid: &str) -> impl Iterator<Item = u64> + use<> {
     };
     let seed = seed(uid);
     probe(seed, first + band, end).chain(probe(seed, first, first + band))
-}
-
-fn has_health_port(spec: core_v1::ServiceSpec<'_>) -> bool {
-    spec.type_() == "LoadBalancer" && spec.external_traffic_policy() == "Local"
 }
 
 fn node_ports_of(spec: core_v1::ServiceSpec<'_>) -> impl Iterator<Item = i64> {
@@ -402,9 +395,7 @@ fn keep_cluster_ips(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
     }
 
     // Only a change of policy gives up the second address; omitting it does not.
-    if core_v1::ServiceSpec::of(new).ip_family_policy() == Some("SingleStack")
-        && old.ip_family_policy() != Some("SingleStack")
-    {
+    if is_single_stack(core_v1::ServiceSpec::of(new)) && !is_single_stack(old) {
         for field in ["clusterIPs", "ipFamilies"] {
             new.get_mut(field)
                 .and_then(Value::as_array_mut)
@@ -442,8 +433,8 @@ fn keep_load_balancer_fields(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
         json_fields::remove(new, "externalTrafficPolicy");
     }
 
-    let is_balanced = core_v1::ServiceSpec::of(new).type_() == "LoadBalancer";
-    let was_balanced = old.type_() == "LoadBalancer";
+    let is_balanced = is_load_balancer(core_v1::ServiceSpec::of(new));
+    let was_balanced = is_load_balancer(old);
     if has_health_port(core_v1::ServiceSpec::of(new))
         && let Some(port) = integer(old.json(), "/healthCheckNodePort")
     {
@@ -472,17 +463,16 @@ fn keep_node_ports(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
 
     if !needs_node_port(core_v1::ServiceSpec::of(new)) {
         let allocated: HashSet<i64> = node_ports_of(old).collect();
-        for port in json_fields::items_mut(new, "ports") {
-            if allocated.contains(&core_v1::ServicePort::of(port).node_port()) {
-                json_fields::remove(port, "nodePort");
+        for mut port in core_v1::ServiceSpec::edit(new).ports().iter_mut() {
+            if allocated.contains(&port.view().node_port()) {
+                port.node_port().remove();
             }
         }
         return;
     }
 
     // Without automatic allocation, leaving a node port out is the way to release it.
-    let spec = core_v1::ServiceSpec::of(new);
-    if spec.type_() == "LoadBalancer" && spec.allocate_load_balancer_node_ports() == Some(false) {
+    if declines_node_ports(core_v1::ServiceSpec::of(new)) {
         return;
     }
 
@@ -499,9 +489,9 @@ fn keep_node_ports(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
             .filter(|port| port.node_port() != 0 && !taken.contains(&port.node_port()))
             .map(|port| (identity(port), port.node_port()))
             .collect();
-        for port in json_fields::items_mut(new, "ports") {
-            if let Some(number) = free.get(&identity(core_v1::ServicePort::of(port))) {
-                json_fields::set_default_zero(port, "nodePort", *number);
+        for mut port in core_v1::ServiceSpec::edit(new).ports().iter_mut() {
+            if let Some(number) = free.get(&identity(port.view())) {
+                port.node_port().set_default_zero(*number);
             }
         }
     }

@@ -9,6 +9,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
+use super::types::{has_health_port, is_external_name, is_headless, is_load_balancer};
 use super::{is_external, needs_cluster_ip, needs_node_port};
 use crate::catalog::core::node::{CIDR_RULE, is_cidr};
 use crate::catalog::field_rules::{IP_RULE, enumerated, labels, port_error};
@@ -20,9 +21,9 @@ pub(super) fn service(service: core_v1::Service<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let spec = service.spec();
     let kind = spec.type_();
-    let headless = spec.cluster_ip() == "None";
+    let headless = is_headless(spec);
 
-    if spec.ports().is_empty() && !headless && kind != "ExternalName" {
+    if spec.ports().is_empty() && !headless && !is_external_name(spec) {
         errors.push(FieldError::required("spec.ports", ""));
     }
     if headless && needs_node_port(spec) {
@@ -33,7 +34,7 @@ pub(super) fn service(service: core_v1::Service<'_>) -> Vec<FieldError> {
             &detail,
         ));
     }
-    if kind == "ExternalName" {
+    if is_external_name(spec) {
         external_name(spec, &mut errors);
     }
 
@@ -151,7 +152,7 @@ fn families(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
 
 /// Validates what only load balancers have.
 fn load_balancer(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
-    let is_balanced = spec.type_() == "LoadBalancer";
+    let is_balanced = is_load_balancer(spec);
     let detail = "may only be used when `type` is 'LoadBalancer'";
     let ranges = spec.load_balancer_source_ranges().to_vec();
     if !is_balanced && !ranges.is_empty() {
@@ -182,8 +183,7 @@ fn load_balancer(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
     }
 
     let port = spec.health_check_node_port();
-    let is_local = spec.external_traffic_policy() == "Local";
-    if port != 0 && !(is_balanced && is_local) {
+    if port != 0 && !has_health_port(spec) {
         let detail =
             "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
         errors.push(FieldError::invalid(
@@ -211,7 +211,7 @@ fn affinity(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
 /// Validates a change of the status.
 pub(super) fn service_status(service: core_v1::Service<'_>) -> Vec<FieldError> {
     let points = service.status().load_balancer().ingress();
-    if !points.is_empty() && service.spec().type_() != "LoadBalancer" {
+    if !points.is_empty() && !is_load_balancer(service.spec()) {
         let detail = "may only be used when `spec.type` is 'LoadBalancer'";
         return vec![FieldError::forbidden("status.loadBalancer.ingress", detail)];
     }
@@ -417,7 +417,8 @@ pub(super) fn service_update(
     }
 
     let mut errors = Vec::new();
-    if [new.type_(), old.type_()] == ["LoadBalancer"; 2]
+    if is_load_balancer(new)
+        && is_load_balancer(old)
         && new.load_balancer_class() != old.load_balancer_class()
     {
         errors.push(FieldError::invalid(
