@@ -203,9 +203,12 @@ fn lint_scripts() -> Result<(), Failure> {
 
     timed(
         "the excuses of tests/admission",
-        Command::new("python3")
-            .current_dir(workspace())
-            .args(["-B", "-m", "doctest", "tests/admission/compare.py"]),
+        Command::new("python3").current_dir(workspace()).args([
+            "-B",
+            "-m",
+            "doctest",
+            "tests/admission/compare.py",
+        ]),
     )?;
     for suite in ["tests/controllers", "tests/pods"] {
         timed(

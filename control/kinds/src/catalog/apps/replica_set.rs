@@ -5,6 +5,7 @@ use kontiki_schema::typed::{apps_v1, autoscaling_v1};
 use serde_json::{Value, json};
 
 use super::workload::{self, Validator};
+use crate::catalog::core::pod::annotations;
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::{immutable, not_negative};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
@@ -56,6 +57,7 @@ impl Strategy for ReplicaSet {
             Validator::ReplicaSet,
             &mut errors,
         );
+        annotations::exempt_copy(replica_set.metadata(), spec.template(), &mut errors);
         errors
     }
 

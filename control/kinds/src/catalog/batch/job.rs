@@ -8,6 +8,7 @@ use kontiki_schema::typed::{batch_v1, core_v1};
 use serde_json::{Value, json};
 
 use super::job_spec;
+use crate::catalog::core::pod::annotations;
 use crate::catalog::core::pod_template::{self, name_warning};
 use crate::catalog::field_rules::{immutable, none_negative};
 use crate::catalog::json_fields::{keep_field, same, set_meta};
@@ -116,6 +117,7 @@ impl Strategy for Job {
         }
         errors.extend(malformed);
         errors.extend(host_names(job));
+        annotations::exempt_copy(job.metadata(), spec.template(), &mut errors);
         errors
     }
 

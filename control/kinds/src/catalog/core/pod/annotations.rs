@@ -1,10 +1,10 @@
 //! Validates the annotations that have a meaning on pods, in pods, templates and bindings.
 
 use kontiki_schema::status::FieldError;
-use kontiki_schema::typed::{Items, core_v1};
+use kontiki_schema::typed::{Items, core_v1, meta_v1};
 use serde_json::{Map, Value, json};
 
-use super::{MIRROR, apparmor, validate};
+use super::{MIRROR, apparmor, is_mirror, validate};
 
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
@@ -12,7 +12,13 @@ const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const SECCOMP_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
 const PATH: &str = "metadata.annotations";
 
+/// A stored template may break the rules, and its pods must still be replaced. So the pods of
+/// controllers are exempt, unless they claim to be mirror pods.
 pub(super) fn new_pod(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
+    if has_controller(pod.metadata()) && !is_mirror(pod.json()) {
+        return Vec::new();
+    }
+
     let mut errors = values(pod, PATH);
     errors.extend(seccomp_mismatches(pod, "spec"));
     errors.extend(apparmor::new_pod(pod));
@@ -30,6 +36,24 @@ pub(crate) fn template(template: core_v1::PodTemplateSpec<'_>, path: &str) -> Ve
     errors.extend(seccomp_mismatches(pod, &format!("{path}.spec")));
     errors.extend(apparmor::template(pod, path));
     errors
+}
+
+/// Takes back what [`template`] has found in a ReplicaSet or Job that has a controller. That has
+/// copied the template from a stored Deployment or CronJob, which may break the rules.
+pub(crate) fn exempt_copy(
+    metadata: meta_v1::ObjectMeta<'_>,
+    copy: core_v1::PodTemplateSpec<'_>,
+    errors: &mut Vec<FieldError>,
+) {
+    if !errors.is_empty() && has_controller(metadata) {
+        let exempt = template(copy, "spec.template");
+        errors.retain(|error| !exempt.contains(error));
+    }
+}
+
+fn has_controller(metadata: meta_v1::ObjectMeta<'_>) -> bool {
+    let mut owners = metadata.owner_references().iter();
+    owners.any(|owner| owner.controller() == Some(true))
 }
 
 /// Validates a write of a pod's metadata: by an update, through its status, or by a binding. What
@@ -239,6 +263,34 @@ mod tests {
         refusals.push(of_change(&annotated, &plain, Target::Status));
         refusals.push(bound.err().map(|it| it.message.clone()).unwrap_or_default());
         refusals
+    }
+
+    #[test]
+    fn the_pods_of_a_stored_template_are_still_created() {
+        let controlled = |key: &str, value: &str| {
+            let mut pod = pod(json!({key: value}));
+            pod["metadata"]["ownerReferences"] = json!([{"controller": true}]);
+            new_pod(core_v1::Pod::of(&pod))
+        };
+
+        assert_eq!(controlled(DELETION_COST, "high"), []);
+        assert_eq!(controlled(SECCOMP_POD, "strict"), []);
+        assert_ne!(controlled(MIRROR, "x"), []);
+    }
+
+    #[test]
+    fn the_replica_sets_and_jobs_of_a_stored_template_are_still_created() {
+        for (group, resource) in [("apps", "replicasets"), ("batch", "jobs")] {
+            let is_refused = |controller: bool| {
+                let copy = json!({
+                    "metadata": {"ownerReferences": [{"controller": controller}]},
+                    "spec": {"template": pod(json!({DELETION_COST: "high"}))},
+                });
+                lines(&kind(group, resource).strategy.validate(&copy)).contains(DELETION_COST)
+            };
+
+            assert!(is_refused(false) && !is_refused(true), "{resource}");
+        }
     }
 
     #[test]

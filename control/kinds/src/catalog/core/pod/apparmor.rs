@@ -11,14 +11,7 @@ use serde_json::{Value, json};
 
 const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-/// A stored template may break the rules, and its pods must still be replaced. So the pods of
-/// controllers are exempt.
 pub(super) fn new_pod(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
-    let mut owners = pod.metadata().owner_references().iter();
-    if owners.any(|owner| owner.controller() == Some(true)) {
-        return Vec::new();
-    }
-
     // The annotation of a container takes precedence over the pod's field.
     let inherited = core_v1::AppArmorProfile::of(&Value::Null);
     annotations(pod, inherited, "metadata.annotations", "spec")
