@@ -32,7 +32,7 @@ pub(super) fn requirements(
         let limit = resources.limits().get(name);
         // Devices cannot be shared.
         let is_native = !name.contains('/') || name.contains("kubernetes.io/");
-        let is_exclusive = !is_native || name.starts_with("hugepages-");
+        let is_exclusive = !is_native || is_huge_pages(name);
         if limit.is_none() && is_exclusive {
             let detail = "Limit must be set for non overcommitable resources";
             errors.push(FieldError::required(format!("{path}.limits"), detail));
@@ -75,7 +75,7 @@ pub(super) fn of_pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Fi
     for (list, declared) in [("limits", &limits), ("requests", &requests)] {
         for name in declared
             .keys()
-            .filter(|name| !matches!(name.as_str(), "cpu" | "memory"))
+            .filter(|name| !matches!(name.as_str(), "cpu" | "memory") && !is_huge_pages(name))
         {
             errors.push(FieldError::not_supported(
                 format!("{path}.{list}[{name}]"),
@@ -101,6 +101,18 @@ pub(super) fn of_pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Fi
         }
     }
 
+    // Huge pages are never overcommitted, so the limits of the containers add up.
+    for (name, needed) in of_containers(spec, Requirement::Limits) {
+        let exceeded = limits.get(&name).filter(|limit| limit.nanos < needed.nanos);
+        if let Some(limit) = exceeded.filter(|_| is_huge_pages(&name)) {
+            errors.push(FieldError::invalid(
+                format!("{path}.limits[{name}]"),
+                &json!(limit.to_string()),
+                &format!("must be greater than or equal to aggregate container limits of {needed}"),
+            ));
+        }
+    }
+
     for (list, containers) in [
         ("initContainers", spec.init_containers()),
         ("containers", spec.containers()),
@@ -118,6 +130,10 @@ pub(super) fn of_pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Fi
             }
         }
     }
+}
+
+fn is_huge_pages(resource: &str) -> bool {
+    resource.starts_with("hugepages-")
 }
 
 /// Validates what a resize of a container does.
@@ -215,6 +231,21 @@ mod tests {
 
     use crate::catalog::kind;
     use crate::catalog::testing::invalid;
+
+    #[test]
+    fn a_pod_may_have_as_many_huge_pages_as_its_containers_together() {
+        let errors = |total: &str| {
+            let own = "image: i, resources: {limits: {cpu: 1, hugepages-2Mi: 2Mi}}";
+            let pod = format!(
+                "spec: {{resources: {{limits: {{cpu: 2, hugepages-2Mi: {total}}}}},
+                  containers: [{{name: a, {own}}}, {{name: b, {own}}}]}}"
+            );
+            invalid(kind("", "pods"), &pod)
+        };
+
+        assert_eq!(errors("4Mi"), "");
+        assert!(errors("2Mi").ends_with("aggregate container limits of 4Mi"));
+    }
 
     #[test]
     fn requests_and_limits_are_validated() {
