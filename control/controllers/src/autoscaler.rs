@@ -25,16 +25,16 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::behavior::History;
-use self::metrics::{Proposal, Workload};
+use self::metrics::{MetricStatus, Proposal, Workload};
+use self::report::ConditionType::{AbleToScale, ScaledToZero, ScalingActive};
 use self::report::Report;
 use super::cluster::{Changed, Cluster};
+use super::conditions::Status;
 use super::controller::Controller;
 use super::plan::{Attempt, Plan};
 
 pub const NAME: &str = "horizontal-pod-autoscaler";
 const KIND: Resource = Resource::HORIZONTAL_POD_AUTOSCALER;
-/// The condition that tells the autoscaler's zero replicas from a user's, which turn it off.
-const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 #[derive(Debug, Default)]
 pub(crate) struct Autoscalers {
@@ -133,9 +133,24 @@ pub(crate) fn forced(
 }
 
 fn is_scaled_to_zero(autoscaler: &HorizontalPodAutoscaler) -> bool {
-    report::conditions(autoscaler)
-        .iter()
-        .any(|it| it.type_ == SCALED_TO_ZERO && it.status == "True")
+    ScaledToZero.stored(autoscaler, Status::True).is_some()
+}
+
+/// Why the metrics give no replica count. The texts are those of Kubernetes.
+#[derive(Debug, thiserror::Error)]
+enum ComputeError {
+    #[error("selector is required")]
+    NoSelector,
+    #[error("couldn't convert selector into a corresponding internal selector object: {0}")]
+    InvalidSelector(String),
+    #[error("pods by selector {selector} are controlled by more than one HPA (e.g. {rival})")]
+    AmbiguousSelector { selector: String, rival: Key },
+    #[error("invalid metrics ({invalid} invalid out of {total}), first error is: {first}")]
+    InvalidMetrics {
+        invalid: usize,
+        total: usize,
+        first: String,
+    },
 }
 
 /// One sync.
@@ -159,7 +174,7 @@ impl<'a> Decision<'a> {
                     "the HPA controller was unable to get the target's current scale: {why}"
                 );
                 self.report
-                    .set("AbleToScale", false, "FailedGetScale", message);
+                    .set(AbleToScale, false, "FailedGetScale", message);
                 self.report.event(true, "FailedGetScale", why);
                 return self.report.after(Plan::nothing());
             }
@@ -176,7 +191,7 @@ impl<'a> Decision<'a> {
                 let message =
                     format!("the HPA controller was unable to update the target scale: {error}");
                 self.report
-                    .set("AbleToScale", false, "FailedUpdateScale", message);
+                    .set(AbleToScale, false, "FailedUpdateScale", message);
                 let message = format!("New size: {desired}; reason: {reason}; error: {error}");
                 self.report.event(true, "FailedRescale", message);
                 return self.report.after(Plan::nothing());
@@ -186,9 +201,9 @@ impl<'a> Decision<'a> {
         if desired > 0 && (desired != current || is_scaled_to_zero(self.autoscaler)) {
             let message = "the HPA controller did not scale the workload to zero";
             self.report
-                .set(SCALED_TO_ZERO, false, "NotScaledToZero", message);
+                .set(ScaledToZero, false, "NotScaledToZero", message);
         }
-        self.report.status["desiredReplicas"] = desired.into();
+        self.report.status.desired_replicas = Some(desired);
         if desired == current {
             return self.report.after(Plan::nothing());
         }
@@ -198,9 +213,9 @@ impl<'a> Decision<'a> {
             // between scaling and writing it, the workload would never wake up.
             state.used = None;
             self.report.set(
-                SCALED_TO_ZERO,
+                ScaledToZero,
                 true,
-                SCALED_TO_ZERO,
+                "ScaledToZero",
                 "the HPA controller scaled the workload to zero",
             );
             return self.report.after(Plan::nothing());
@@ -214,8 +229,8 @@ impl<'a> Decision<'a> {
         let message =
             format!("the HPA controller was able to update the target scale to {desired}");
         self.report
-            .set("AbleToScale", true, "SucceededRescale", message);
-        self.report.status["lastScaleTime"] = json!(object::time(self.now));
+            .set(AbleToScale, true, "SucceededRescale", message);
+        self.report.status.last_scale_time = Some(object::time(self.now));
 
         let patch = json!({"spec": {"replicas": desired}});
         self.report.after(Plan::one(Action::Patch {
@@ -229,17 +244,17 @@ impl<'a> Decision<'a> {
     fn desired(&mut self, scale: &'a Scale, history: &mut History) -> Option<(i32, String)> {
         let message = "the HPA controller was able to get the target's current scale";
         self.report
-            .set("AbleToScale", true, "SucceededGetScale", message);
+            .set(AbleToScale, true, "SucceededGetScale", message);
 
         let current = scale.wanted;
         history.observe(current, self.now);
-        self.report.status["currentReplicas"] = current.into();
-        self.report.status["currentMetrics"] = json!([]);
+        self.report.status.current_replicas = Some(current);
+        self.report.status.current_metrics = Some(Vec::new());
 
         if let Some((replicas, why)) = forced(self.autoscaler, current) {
             if replicas == 0 {
                 self.report
-                    .set("ScalingActive", false, "ScalingDisabled", why);
+                    .set(ScalingActive, false, "ScalingDisabled", why);
             }
             return Some((replicas, why.to_owned()));
         }
@@ -248,17 +263,21 @@ impl<'a> Decision<'a> {
             .pods(scale)
             .and_then(|pods| self.largest_proposal(scale, pods));
         let Proposal { replicas, name, .. } = proposal
-            .map_err(|why| self.report.event(true, "FailedComputeMetricsReplicas", why))
+            .map_err(|why| {
+                self.report
+                    .event(true, "FailedComputeMetricsReplicas", why.to_string())
+            })
             .ok()?;
 
         let message =
             format!("the HPA was able to successfully calculate a replica count from {name}");
         self.report
-            .set("ScalingActive", true, "ValidMetricFound", message);
+            .set(ScalingActive, true, "ValidMetricFound", message);
 
         let limited = history.limited(
             &self.autoscaler.spec,
-            (current, replicas),
+            current,
+            replicas,
             &mut self.report,
             self.now,
         );
@@ -273,17 +292,17 @@ impl<'a> Decision<'a> {
     }
 
     /// The pods of the workload, unless another autoscaler has one of them too.
-    fn pods(&mut self, scale: &Scale) -> Result<Vec<&'a Pod>, String> {
+    fn pods(&mut self, scale: &Scale) -> Result<Vec<&'a Pod>, ComputeError> {
         let cluster = self.cluster;
         let key = self.autoscaler.key();
         let (reason, why) = match &scale.selector {
             Ok(selector) if selector.is_empty() => {
                 let message = "the HPA target's scale is missing a selector";
                 self.report
-                    .set("ScalingActive", false, "InvalidSelector", message);
-                self.report
-                    .event(true, "SelectorRequired", "selector is required");
-                return Err("selector is required".to_owned());
+                    .set(ScalingActive, false, "InvalidSelector", message);
+                let why = ComputeError::NoSelector;
+                self.report.event(true, "SelectorRequired", why.to_string());
+                return Err(why);
             }
             Ok(selector) => {
                 let all = cluster.pods.selected(self.autoscaler.namespace(), selector);
@@ -291,24 +310,21 @@ impl<'a> Decision<'a> {
                 let Some(rival) = rival(cluster, &key, &pods) else {
                     return Ok(pods);
                 };
-                let text = &scale.selector_text;
-                (
-                    "AmbiguousSelector",
-                    format!(
-                        "pods by selector {text} are controlled by more than one HPA (e.g. {rival})"
-                    ),
-                )
+                let why = ComputeError::AmbiguousSelector {
+                    selector: scale.selector_text.clone(),
+                    rival: rival.clone(),
+                };
+                ("AmbiguousSelector", why)
             }
             Err(why) => (
                 "InvalidSelector",
-                format!(
-                    "couldn't convert selector into a corresponding internal selector object: {why}"
-                ),
+                ComputeError::InvalidSelector(why.clone()),
             ),
         };
 
-        self.report.set("ScalingActive", false, reason, &why);
-        self.report.event(true, reason, &why);
+        self.report
+            .set(ScalingActive, false, reason, why.to_string());
+        self.report.event(true, reason, why.to_string());
         Err(why)
     }
 
@@ -317,7 +333,7 @@ impl<'a> Decision<'a> {
         &mut self,
         scale: &'a Scale,
         pods: Vec<&'a Pod>,
-    ) -> Result<Proposal, String> {
+    ) -> Result<Proposal, ComputeError> {
         let workload = Workload {
             spec: &self.autoscaler.spec,
             scale,
@@ -335,14 +351,15 @@ impl<'a> Decision<'a> {
             });
             match workload.proposal(metric, samples) {
                 Ok(mut proposal) => {
-                    statuses.push(proposal.status.take());
+                    statuses.push(std::mem::take(&mut proposal.status));
                     largest = largest
                         .filter(|it| it.replicas >= proposal.replicas)
                         .or(Some(proposal));
                 }
                 Err(why) => {
                     // Clients match statuses to metrics by position.
-                    statuses.push(json!({"type": ""}));
+                    statuses.push(MetricStatus::default());
+                    let why = why.to_string();
                     self.report
                         .event(true, metrics::failure_reason(metric), &why);
                     failures.push((metrics::failure_reason(metric), why));
@@ -350,8 +367,8 @@ impl<'a> Decision<'a> {
             }
         }
 
-        let counts = format!("{} invalid out of {}", failures.len(), statuses.len());
-        self.report.status["currentMetrics"] = statuses.into();
+        let total = statuses.len();
+        self.report.status.current_metrics = Some(statuses);
         if let Some(largest) =
             largest.filter(|it| failures.is_empty() || it.replicas >= scale.wanted)
         {
@@ -364,12 +381,16 @@ impl<'a> Decision<'a> {
                 (*a, b)
             });
         self.report.set(
-            "ScalingActive",
+            ScalingActive,
             false,
             reason,
             format!("the HPA was unable to compute the replica count: {why}"),
         );
-        Err(format!("invalid metrics ({counts}), first error is: {why}"))
+        Err(ComputeError::InvalidMetrics {
+            invalid: failures.len(),
+            total,
+            first: why.to_owned(),
+        })
     }
 }
 

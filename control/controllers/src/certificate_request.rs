@@ -21,9 +21,11 @@ use kontiki_kinds::catalog::certificates::certificate_signing_request::{Subject,
 use kontiki_tls::x509;
 use serde_json::{Value, json};
 
+use self::signers::Refusal;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, Plan};
+use crate::cluster::nodes::is_ready;
 
 const KIND: Resource = Resource::CERTIFICATE_SIGNING_REQUEST;
 /// How long requests are kept once they have been decided.
@@ -158,11 +160,8 @@ fn approve(
             .common_name
             .strip_prefix(NODE_PREFIX)
             .unwrap_or_default();
-        let ready = cluster
-            .nodes
-            .get(&Key::cluster(name))
-            .and_then(|node| object::node_condition(node, "Ready"));
-        if ready.is_some_and(|ready| ready.status == "True") {
+        let node = cluster.nodes.get(&Key::cluster(name));
+        if node.is_some_and(|node| is_ready(node)) {
             return Plan {
                 wake_at: Some(now + TAKEN_NAME_INTERVAL),
                 ..Plan::nothing()
@@ -213,7 +212,7 @@ fn sign(request: &CertificateSigningRequest, now: Timestamp) -> Plan {
             signers::check(spec, &subject, usages).map(|it| it.map(|usages| (subject, usages)))
         }
         // An older release has stored it.
-        Err(why) => signers::is_own(&spec.signer_name).then_some(Err(why)),
+        Err(why) => signers::is_own(&spec.signer_name).then_some(Err(Refusal::Unreadable(why))),
     };
 
     match checked {
@@ -238,7 +237,13 @@ fn sign(request: &CertificateSigningRequest, now: Timestamp) -> Plan {
             })
         }
         Some(Err(why)) => {
-            let patch = with_condition(request, "Failed", "SignerValidationFailure", &why, now);
+            let patch = with_condition(
+                request,
+                "Failed",
+                "SignerValidationFailure",
+                &why.to_string(),
+                now,
+            );
             Plan::one(Action::Patch {
                 target,
                 subresource: Some("status"),

@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 
 use self::edits::Edits;
 use self::times::Missed;
+use super::cluster::jobs::ConditionType;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, OutcomeEvents, Plan, Step};
@@ -77,13 +78,17 @@ fn started_at(job: &Job) -> Option<Timestamp> {
 }
 
 /// `Complete` or `Failed`.
-fn outcome(job: &Job) -> Option<&str> {
+fn outcome(job: &Job) -> Option<ConditionType> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
-    let is_final = |kind: &str| matches!(kind, "Complete" | "Failed");
+    let finals = [ConditionType::Complete, ConditionType::Failed];
     conditions
         .iter()
-        .find(|c| c.status == "True" && is_final(&c.type_))
-        .map(|condition| condition.type_.as_str())
+        .filter(|condition| condition.status == "True")
+        .find_map(|condition| {
+            finals
+                .into_iter()
+                .find(|kind| kind.name() == condition.type_)
+        })
 }
 
 fn scheduled_at(job: &Job) -> Option<Timestamp> {
@@ -150,7 +155,9 @@ fn status(cron_job: &CronJob, jobs: &[Arc<Job>], running: &[&Arc<Job>], now: Tim
         reference
     };
 
-    let succeeded = jobs.iter().filter(|job| outcome(job) == Some("Complete"));
+    let succeeded = jobs
+        .iter()
+        .filter(|job| outcome(job) == Some(ConditionType::Complete));
     let completed = succeeded.filter_map(|job| {
         job.status
             .as_ref()?
@@ -224,7 +231,10 @@ fn completed(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Step> {
                 format!("Active job went missing: {name}"),
             )),
             Some(job) => {
-                let message = format!("Saw completed job: {name}, condition: {}", outcome(job)?);
+                let message = format!(
+                    "Saw completed job: {name}, condition: {}",
+                    outcome(job)?.name()
+                );
                 Some(event(cron_job, false, "SawCompletedJob", message))
             }
         }
@@ -236,11 +246,17 @@ fn completed(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Step> {
 fn prune_history(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Step> {
     let spec = &cron_job.spec;
     let limits = [
-        ("Complete", spec.successful_jobs_history_limit.unwrap_or(3)),
-        ("Failed", spec.failed_jobs_history_limit.unwrap_or(1)),
+        (
+            ConditionType::Complete,
+            spec.successful_jobs_history_limit.unwrap_or(3),
+        ),
+        (
+            ConditionType::Failed,
+            spec.failed_jobs_history_limit.unwrap_or(1),
+        ),
     ];
 
-    let surplus = |(kind, limit): (&str, i32)| {
+    let surplus = |(kind, limit): (ConditionType, i32)| {
         let finished: Vec<_> = jobs
             .iter()
             .filter(|job| outcome(job) == Some(kind) && !job.is_terminating())

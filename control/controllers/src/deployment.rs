@@ -126,11 +126,11 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
         // A Deployment has no count until its first collision, and a zero would be stored.
         let collisions = revisions::new_name(cluster, deployment).collisions;
         if collisions != 0 {
-            status["collisionCount"] = collisions.into();
+            status.collision_count = Some(collisions);
         }
     }
 
-    if let Some(patch) = object::status_patch(&json!(deployment.status), status) {
+    if let Some(patch) = object::status_patch(&json!(deployment.status), json!(status)) {
         match revision_patch(&mut plan) {
             Some(both) => both["status"] = patch,
             None => {

@@ -4,9 +4,11 @@
 //! Secret that tells the proxies about its [`listeners`] and [`routes`]. Keys have the form
 //! `KIND/NAME`.
 
+mod api;
 mod listeners;
 mod routes;
 mod serve;
+mod status;
 #[cfg(test)]
 mod tests;
 
@@ -15,9 +17,10 @@ use kontiki_informers::cache::ObjectCache;
 use kontiki_informers::object;
 use kontiki_informers::object::{Custom, Object};
 use kontiki_informers::resource::{Key, Resource};
-use kontiki_kinds::catalog::json_fields::{items, text};
-use serde_json::{Value, json};
+use serde_json::json;
 
+use self::api::{ClassSpec, GatewaySpec, GrantSpec, Reference, StoredStatus};
+use self::status::{ConditionType, Problem, Reason, Report, Verdict};
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::limits;
@@ -54,7 +57,7 @@ impl Controller for Gateways {
                 .iter()
                 .map(|secret| key("Secret", secret.key())),
         );
-        if all(cluster, CLASS).any(|class| class.spec["controllerName"] == CONTROLLER) {
+        if all(cluster, CLASS).any(names_us) {
             for kind in [CLASS, GATEWAY].into_iter().chain(ROUTES) {
                 keys.extend(all(cluster, kind).map(|object| key(kind, object.key())));
             }
@@ -89,11 +92,14 @@ impl Controller for Gateways {
         };
         let mut plan = Plan::nothing();
         let status = match kind {
-            CLASS if object.spec["controllerName"] == CONTROLLER => {
-                json!({"conditions": report.conditions(&object.status, &[("Accepted", &class_verdict(object))])})
+            CLASS if names_us(object) => {
+                let old = Some(StoredStatus(&object.status));
+                let accepted =
+                    report.condition(old, ConditionType::Accepted, class_verdict(object));
+                json!({"conditions": [accepted]})
             }
             GATEWAY if is_ours(cluster, object) => {
-                serve::gateway(cluster, resource, object, report, &mut plan)
+                json!(serve::gateway(cluster, resource, object, report, &mut plan))
             }
             CLASS | GATEWAY => return plan,
             _ => routes::status(cluster, kind, object, report),
@@ -107,30 +113,21 @@ impl Controller for Gateways {
     }
 }
 
-/// The reason and message of a condition that is false.
-type Problem = (&'static str, String);
-type Verdict = Result<(), Problem>;
+fn names_us(class: &Custom) -> bool {
+    ClassSpec(&class.spec).controller_name() == CONTROLLER
+}
 
 fn class_verdict(class: &Custom) -> Verdict {
-    if class.spec["parametersRef"].is_null() {
+    if ClassSpec(&class.spec).parameters_ref().is_null() {
         Ok(())
     } else {
-        Err((
-            "InvalidParameters",
-            "this controller has no parameters".to_owned(),
-        ))
+        Err(Reason::InvalidParameters.because("this controller has no parameters"))
     }
 }
 
 fn is_ours(cluster: &Cluster, gateway: &Custom) -> bool {
-    let class = get(
-        cluster,
-        CLASS,
-        &Key::cluster(text(&gateway.spec, "/gatewayClassName")),
-    );
-    class.is_some_and(|class| {
-        class.spec["controllerName"] == CONTROLLER && class_verdict(class).is_ok()
-    })
+    let name = Key::cluster(GatewaySpec(&gateway.spec).class_name());
+    get(cluster, CLASS, &name).is_some_and(|class| names_us(class) && class_verdict(class).is_ok())
 }
 
 fn cache<'a>(cluster: &'a Cluster, kind: &str) -> Option<(&'a Resource, &'a ObjectCache<Custom>)> {
@@ -152,73 +149,45 @@ fn all<'a>(cluster: &'a Cluster, kind: &str) -> impl Iterator<Item = &'a Custom>
 }
 
 /// The object that a reference in `from` names.
-fn referent(from: &Custom, reference: &Value) -> Key {
+fn referent(from: &Custom, reference: Reference<'_>) -> Key {
     Key::new(
-        reference["namespace"].as_str().unwrap_or(from.namespace()),
-        text(reference, "/name"),
+        reference.namespace().unwrap_or(from.namespace()),
+        reference.name().unwrap_or_default(),
     )
 }
 
-/// A reference to an object of the core group in another namespace needs a ReferenceGrant there.
-fn permit(
+/// Resolves a reference to an object of the core group. One in another namespace needs a
+/// ReferenceGrant there.
+fn permitted(
     cluster: &Cluster,
-    (from_kind, from): (&str, &Custom),
-    (to_kind, to): (&str, &Key),
-) -> Verdict {
-    let is_from = |entry: &Value| {
-        entry["group"] == GROUP
-            && entry["kind"] == from_kind
-            && entry["namespace"] == from.namespace()
+    from_kind: &str,
+    from: &Custom,
+    reference: Reference<'_>,
+) -> Result<Key, Problem> {
+    let to = referent(from, reference);
+    let to_kind = reference.kind();
+
+    let is_source = |entry: Reference<'_>| {
+        entry.group() == Some(GROUP)
+            && entry.kind() == from_kind
+            && entry.namespace() == Some(from.namespace())
     };
-    let is_to = |entry: &Value| {
-        entry["group"] == ""
-            && entry["kind"] == to_kind
-            && (entry["name"].is_null() || entry["name"] == to.name)
+    let is_target = |entry: Reference<'_>| {
+        entry.group().is_some_and(str::is_empty)
+            && entry.kind() == to_kind
+            && entry.name().is_none_or(|name| name == to.name)
     };
     let permits = |grant: &Custom| {
-        items(&grant.spec, "/from").iter().any(is_from)
-            && items(&grant.spec, "/to").iter().any(is_to)
+        let spec = GrantSpec(&grant.spec);
+        grant.namespace() == to.namespace
+            && spec.sources().iter().any(is_source)
+            && spec.targets().iter().any(is_target)
     };
 
-    if to.namespace == from.namespace()
-        || all(cluster, GRANT).any(|grant| grant.namespace() == to.namespace && permits(grant))
-    {
-        Ok(())
+    if to.namespace == from.namespace() || all(cluster, GRANT).any(permits) {
+        Ok(to)
     } else {
-        Err((
-            "RefNotPermitted",
-            format!("no ReferenceGrant permits the use of {to_kind} {to}"),
-        ))
-    }
-}
-
-/// Writes the conditions of one object.
-#[derive(Clone, Copy)]
-struct Report {
-    generation: Option<i64>,
-    now: Timestamp,
-}
-
-impl Report {
-    /// `old` has the current `conditions`.
-    fn conditions(self, old: &Value, verdicts: &[(&str, &Verdict)]) -> Value {
-        let condition = |(kind, verdict): &(&str, &Verdict)| {
-            let (status, reason, message) = match verdict {
-                Ok(()) => ("True", *kind, ""),
-                Err((reason, message)) => ("False", *reason, message.as_str()),
-            };
-            let same = items(old, "/conditions")
-                .iter()
-                .find(|old| old["type"] == *kind && old["status"] == status);
-            let since = same.map_or_else(
-                || json!(object::time(self.now)),
-                |same| same["lastTransitionTime"].clone(),
-            );
-            json!({
-                "type": kind, "status": status, "reason": reason, "message": message,
-                "observedGeneration": self.generation, "lastTransitionTime": since,
-            })
-        };
-        verdicts.iter().map(condition).collect()
+        let message = format!("no ReferenceGrant permits the use of {to_kind} {to}");
+        Err(Reason::RefNotPermitted.because(message))
     }
 }

@@ -14,7 +14,7 @@ use kontiki_informers::resource::{Key, Resource};
 use kontiki_rules::ingress::{self, OwnClasses, SOCKETS_ANNOTATION};
 use serde_json::{Value, json};
 
-use super::cluster::nodes::ready_status;
+use super::cluster::nodes::is_ready;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, Plan};
@@ -98,7 +98,7 @@ impl Controller for Ingresses {
 /// Where a node serves Ingresses, if it is alive.
 fn sockets(node: &Node) -> BTreeSet<SocketAddr> {
     match node.annotation(SOCKETS_ANNOTATION) {
-        Some(named) if ready_status(node) == "True" => ingress::sockets(named).collect(),
+        Some(named) if is_ready(node) => ingress::sockets(named).collect(),
         _ => BTreeSet::new(),
     }
 }

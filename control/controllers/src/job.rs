@@ -28,6 +28,7 @@ use super::controller::Controller;
 use super::plan::{Attempt, OutcomeEvents, Plan, Step};
 use super::{ControllersConfig, pods};
 use crate::cluster::jobs::{FINALIZER, KIND, NO_JOB, finished, spec};
+use crate::pods::Phase;
 
 mod failure_policy;
 mod indexes;
@@ -161,8 +162,8 @@ impl View<'_> {
         }
 
         let has_failed = match pods::phase(pod) {
-            "Failed" => true,
-            "Succeeded" => false,
+            Phase::Failed => true,
+            Phase::Succeeded => false,
             _ => pod.is_terminating() && (!self.only_replaces_failed() || self.is_failing()),
         };
         has_failed.then(|| failure_policy::consequence(self.spec, pod))

@@ -43,6 +43,7 @@ use self::io::{kinds, measure};
 use crate::watchdog::Watchdog;
 
 mod burst;
+mod conditions;
 pub mod controller;
 mod driver;
 #[cfg(test)]

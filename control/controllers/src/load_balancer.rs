@@ -26,6 +26,7 @@ use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, Plan, Step};
 use super::{endpoint_slices, pods};
+use crate::cluster::nodes::is_ready;
 use crate::cluster::services::{has_host_ports, is_external, is_ours};
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -258,9 +259,6 @@ fn local_nodes<'a>(cluster: &'a Cluster, service: &'a Service) -> Option<BTreeSe
 
 /// The nodes that take part.
 fn nodes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Node>> {
-    let is_ready = |node: &Node| {
-        node_condition(node, "Ready").is_some_and(|condition| condition.status == "True")
-    };
     cluster
         .nodes
         .iter()

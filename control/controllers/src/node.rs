@@ -18,6 +18,7 @@ pub(super) use self::removal::ask_for_fencing;
 pub(crate) use self::replicas::StrandedReplicas;
 use super::cluster::Cluster;
 use crate::cluster::nodes::ready_status;
+use crate::conditions::Status;
 
 mod eviction;
 mod health;
@@ -33,8 +34,8 @@ const COMPONENT: &str = "node-controller";
 /// may have recovered.
 fn failed_at(cluster: &Cluster, node: &Node, now: Timestamp) -> Option<Timestamp> {
     match ready_status(node) {
-        "True" => None,
-        "False" if cluster.heartbeats.is_steady(node.name()) => Some(now),
+        Some(Status::True) => None,
+        Some(Status::False) if cluster.heartbeats.is_steady(node.name()) => Some(now),
         _ => cluster.heartbeats.lost_at(node.name(), now),
     }
 }

@@ -23,6 +23,7 @@ use kontiki_rules::events::EventRecord;
 use kontiki_rules::volumes::has_run;
 
 use super::cluster::{Changed, Cluster};
+use super::conditions::Status;
 use super::controller::Controller;
 use super::plan::{Attempt, Plan};
 use super::pods;
@@ -86,7 +87,7 @@ impl Controller for PersistentVolumes {
             // The claims of an unschedulable pod report what they wait for.
             Changed::Pod(change) => {
                 let is_stuck = |pod: &&Arc<Pod>| {
-                    pods::condition(pod, "PodScheduled").is_some_and(|c| c.status == "False")
+                    pods::condition_status(pod, "PodScheduled") == Some(Status::False)
                 };
                 let claims = change
                     .new

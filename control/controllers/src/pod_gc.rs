@@ -13,6 +13,7 @@ use kontiki_informers::resource::{Key, Resource, Target};
 use serde_json::json;
 
 use super::cluster::{Changed, Cluster};
+use super::conditions::Status;
 use super::controller::Controller;
 use super::plan::{Attempt, Plan, Step};
 use super::{limits, pods};
@@ -141,7 +142,7 @@ fn unmark(pod: &Pod, now: Timestamp) -> Plan {
     Plan::one(pods::set_condition(
         pod,
         "DisruptionTarget",
-        "False",
+        Status::False,
         "",
         "",
         now,
@@ -158,9 +159,15 @@ fn delete_orphan(pod: &Pod, node: &str, now: Timestamp) -> Plan {
     let Some(seen) = mark(pod) else {
         // The grace period starts with this condition, so a new leader continues it.
         let message = "PodGC: node no longer exists";
-        plan.then([
-            pods::set_condition(pod, "DisruptionTarget", "True", REASON, message, now).into(),
-        ]);
+        plan.then([pods::set_condition(
+            pod,
+            "DisruptionTarget",
+            Status::True,
+            REASON,
+            message,
+            now,
+        )
+        .into()]);
         return plan;
     };
 

@@ -12,7 +12,7 @@ use kontiki_informers::codec::Codec;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 pub(crate) use kontiki_informers::pods::{
-    available_at, condition, is_active, is_available, is_finished, is_ready, node_name, phase,
+    available_at, condition, is_active, is_available, is_finished, is_ready, node_name,
     ready_since, with_condition,
 };
 use kontiki_informers::resource::{Key, Resource};
@@ -20,6 +20,7 @@ use kontiki_kinds::{catalog, verbs};
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
+use super::conditions::Status;
 use super::limits;
 use super::plan::{OutcomeEvents, Step};
 
@@ -39,14 +40,46 @@ pub(crate) fn is_same_template(a: &Value, b: &Value) -> bool {
     a == b
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Pending,
+    Running,
+    Succeeded,
+    Failed,
+    Unknown,
+    /// The API stores any text as a phase.
+    Other,
+}
+
+pub(crate) fn phase(pod: &Pod) -> Phase {
+    match kontiki_informers::pods::phase(pod) {
+        "Pending" => Phase::Pending,
+        "Running" => Phase::Running,
+        "Succeeded" => Phase::Succeeded,
+        "Failed" => Phase::Failed,
+        "Unknown" => Phase::Unknown,
+        _ => Phase::Other,
+    }
+}
+
+/// Returns `None` if the pod has no such condition.
+pub(crate) fn condition_status(pod: &Pod, kind: &str) -> Option<Status> {
+    Status::parse(&condition(pod, kind)?.status)
+}
+
+/// Returns the condition of this type if it is true.
+pub(crate) fn true_condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
+    condition(pod, kind).filter(|condition| condition.status == Status::True.name())
+}
+
 /// Upstream's order for scaling down: pods that are unassigned, not running, not ready, cheap to
 /// delete, on a crowded node, recently ready, often restarted or new are deleted first.
 pub(crate) fn sort_for_deletion(pods: &mut [Arc<Pod>], pods_per_node: &BTreeMap<String, usize>) {
     pods.sort_by_cached_key(|pod| {
         let phase = match phase(pod) {
-            "Pending" => 0,
-            "Unknown" => 1,
-            _ => 2,
+            Phase::Pending => 0,
+            Phase::Unknown => 1,
+            Phase::Running | Phase::Succeeded | Phase::Failed | Phase::Other => 2,
         };
         let node = node_name(pod);
         let cost: i64 = pod
@@ -207,14 +240,14 @@ pub(crate) fn patch(pod: &Pod, subresource: Option<&'static str>, patch: Value) 
 pub(crate) fn set_condition(
     pod: &Pod,
     kind: &str,
-    status: &str,
+    status: Status,
     reason: &str,
     message: &str,
     now: Timestamp,
 ) -> Action {
     let condition = PodCondition {
         type_: kind.into(),
-        status: status.into(),
+        status: status.name().into(),
         reason: Some(reason.into()),
         message: Some(message.into()),
         ..PodCondition::default()

@@ -18,6 +18,7 @@ use kontiki_informers::object;
 use kontiki_informers::object::{Object, selects};
 use kontiki_informers::resource::Key;
 use kontiki_kinds::catalog::selector::LabelSelector;
+use kontiki_schema::typed::apps_v1;
 use serde_json::{Value, json};
 
 pub(crate) use self::owner::Owner;
@@ -275,15 +276,11 @@ fn status<K: Owner>(
 
 /// Sets `ReplicaFailure` while the API rejects the creation or deletion of pods.
 fn conditions<K: Owner>(owner: &K, missing: i64, attempt: &Attempt, now: Timestamp) -> Vec<Value> {
-    let old = owner.status()["conditions"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
-    let mut conditions: Vec<_> = old
-        .iter()
-        .filter(|c| c["type"] != "ReplicaFailure")
-        .cloned()
-        .collect();
+    // The conditions of a ReplicationController have the same fields.
+    let stored = owner.status();
+    let old = apps_v1::ReplicaSetStatus::of(&stored).conditions().iter();
+    let (failures, others): (Vec<_>, Vec<_>) = old.partition(|old| old.type_() == "ReplicaFailure");
+    let mut conditions: Vec<Value> = others.iter().map(|other| other.json().clone()).collect();
 
     let Some(failure) = attempt.last.as_ref().filter(|_| missing != 0) else {
         return conditions;
@@ -293,14 +290,12 @@ fn conditions<K: Owner>(owner: &K, missing: i64, attempt: &Attempt, now: Timesta
     } else {
         "FailedDelete"
     };
-    let known = old
-        .iter()
-        .find(|c| c["type"] == "ReplicaFailure" && c["reason"] == reason);
+    let known = failures.iter().find(|old| old.reason() == reason);
 
     match (known, failure) {
         // The first message stays, since a new one would be a write, and cause another sync. So
         // does the condition after a conflict, or two leaders would set and clear it in turn.
-        (Some(known), _) => conditions.push(known.clone()),
+        (Some(known), _) => conditions.push(known.json().clone()),
         (None, Failure::Rejected { message, .. }) => conditions.push(json!({
             "type": "ReplicaFailure", "status": "True", "reason": reason, "message": message,
             "lastTransitionTime": object::time(now),

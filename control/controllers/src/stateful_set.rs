@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, Plan};
-use super::pods;
+use super::pods::{self, Phase};
 use crate::revisions;
 use crate::revisions::Revisions;
 
@@ -195,7 +195,7 @@ fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp)
 
 fn status(view: &View<'_>) -> Value {
     let count = |test: &dyn Fn(&Pod) -> bool| view.pods.iter().filter(|pod| test(pod)).count();
-    let is_ready = |pod: &Pod| pods::phase(pod) == "Running" && pods::is_ready(pod);
+    let is_ready = |pod: &Pod| pods::phase(pod) == Phase::Running && pods::is_ready(pod);
     let has = |pod: &Pod, revision: &ControllerRevision| {
         !pod.is_terminating() && pod.label(revisions::HASH_LABEL) == Some(revision.name())
     };

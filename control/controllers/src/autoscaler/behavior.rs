@@ -7,7 +7,7 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::jiff::Timestamp;
 
-use super::report::Report;
+use super::report::{ConditionType, Report};
 
 /// Time for which the highest recommendation counts before a workload shrinks.
 const SCALE_DOWN_STABILIZATION_S: i32 = 300;
@@ -17,11 +17,62 @@ const REMEMBERED: Duration = Duration::from_secs(3600);
 /// What an autoscaler has recommended and done lately.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    recommendations: Vec<(Timestamp, i32)>,
-    /// Added replicas, negative for removed ones.
-    changes: Vec<(Timestamp, i32)>,
-    /// The last change, from and to, until it is seen.
-    attempt: Option<(Timestamp, i32, i32)>,
+    recommendations: Vec<Recommendation>,
+    changes: Vec<Change>,
+    /// The last change, until it is seen.
+    attempt: Option<Change>,
+}
+
+#[derive(Debug)]
+struct Recommendation {
+    at: Timestamp,
+    replicas: i32,
+}
+
+#[derive(Debug)]
+struct Change {
+    at: Timestamp,
+    from: i32,
+    to: i32,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Direction {
+    Up,
+    Down,
+}
+
+/// What keeps the count from following the metrics.
+#[derive(Clone, Copy)]
+enum Limit {
+    ScaleUpRate,
+    MaxReplicas,
+    ScaleDownRate,
+    MinReplicas,
+}
+
+impl Limit {
+    fn reason(self) -> &'static str {
+        match self {
+            Self::ScaleUpRate => "ScaleUpLimit",
+            Self::MaxReplicas => "TooManyReplicas",
+            Self::ScaleDownRate => "ScaleDownLimit",
+            Self::MinReplicas => "TooFewReplicas",
+        }
+    }
+
+    fn message(self) -> &'static str {
+        match self {
+            Self::ScaleUpRate => {
+                "the desired replica count is increasing faster than the maximum scale rate"
+            }
+            Self::MaxReplicas => "the desired replica count is more than the maximum replica count",
+            Self::ScaleDownRate => {
+                "the desired replica count is decreasing faster than the maximum scale rate"
+            }
+            Self::MinReplicas => "the desired replica count is less than the minimum replica count",
+        }
+    }
 }
 
 /// The smallest and the largest count that the policies allow now.
@@ -35,7 +86,8 @@ impl History {
     pub(super) fn limited(
         &mut self,
         spec: &HorizontalPodAutoscalerSpec,
-        (current, wanted): (i32, i32),
+        current: i32,
+        wanted: i32,
         report: &mut Report<'_>,
         now: Timestamp,
     ) -> i32 {
@@ -51,53 +103,35 @@ impl History {
                 "recent recommendations were higher than current one, applying the highest recent recommendation",
             ),
         };
-        report.set("AbleToScale", true, reason, message);
+        report.set(ConditionType::AbleToScale, true, reason, message);
 
         let allowed = self.allowed(spec, current, now);
         let least = spec.min_replicas.unwrap_or(1);
-        let (replicas, reason, message) = if stable > current
-            && stable > allowed.most.min(spec.max_replicas)
+        let (replicas, limit) = if stable > current && stable > allowed.most.min(spec.max_replicas)
         {
             if allowed.most < spec.max_replicas {
-                (
-                    allowed.most,
-                    "ScaleUpLimit",
-                    "the desired replica count is increasing faster than the maximum scale rate",
-                )
+                (allowed.most, Some(Limit::ScaleUpRate))
             } else {
-                (
-                    spec.max_replicas,
-                    "TooManyReplicas",
-                    "the desired replica count is more than the maximum replica count",
-                )
+                (spec.max_replicas, Some(Limit::MaxReplicas))
             }
         } else if stable < current && stable < allowed.least.max(least) {
             if allowed.least > least {
-                (
-                    allowed.least,
-                    "ScaleDownLimit",
-                    "the desired replica count is decreasing faster than the maximum scale rate",
-                )
+                (allowed.least, Some(Limit::ScaleDownRate))
             } else {
-                (
-                    least,
-                    "TooFewReplicas",
-                    "the desired replica count is less than the minimum replica count",
-                )
+                (least, Some(Limit::MinReplicas))
             }
         } else {
-            (
-                stable,
-                "DesiredWithinRange",
-                "the desired count is within the acceptable range",
-            )
+            (stable, None)
         };
 
         report.set(
-            "ScalingLimited",
-            reason != "DesiredWithinRange",
-            reason,
-            message,
+            ConditionType::ScalingLimited,
+            limit.is_some(),
+            limit.map_or("DesiredWithinRange", Limit::reason),
+            limit.map_or(
+                "the desired count is within the acceptable range",
+                Limit::message,
+            ),
         );
         replicas
     }
@@ -112,7 +146,7 @@ impl History {
         now: Timestamp,
     ) -> i32 {
         self.recommendations
-            .retain(|(at, _)| *at + REMEMBERED > now);
+            .retain(|past| past.at + REMEMBERED > now);
 
         let (up, down) = rules(spec);
         let window = |rules: Option<&HPAScalingRules>, default: i32| {
@@ -122,13 +156,16 @@ impl History {
             let window = Duration::from_secs(seconds.unsigned_abs().into());
             self.recommendations
                 .iter()
-                .filter(move |(at, _)| *at + window > now)
-                .map(|(_, replicas)| *replicas)
+                .filter(move |past| past.at + window > now)
+                .map(|past| past.replicas)
         };
 
         let lowest = window(up, 0).fold(wanted, i32::min);
         let highest = window(down, SCALE_DOWN_STABILIZATION_S).fold(wanted, i32::max);
-        self.recommendations.push((now, wanted));
+        self.recommendations.push(Recommendation {
+            at: now,
+            replicas: wanted,
+        });
         // Without `behavior`, upstream takes the highest recent recommendation, even one above the
         // current count.
         if spec.behavior.is_some() {
@@ -139,7 +176,7 @@ impl History {
     }
 
     pub(super) fn record_attempt(&mut self, from: i32, to: i32, now: Timestamp) {
-        self.attempt = Some((now, from, to));
+        self.attempt = Some(Change { at: now, from, to });
     }
 
     /// Notes whether the last change has succeeded.
@@ -147,13 +184,15 @@ impl History {
         // What an earlier leader has recommended is unknown, so the first dip does not count at
         // once either.
         if self.recommendations.is_empty() {
-            self.recommendations.push((now, current));
+            self.recommendations.push(Recommendation {
+                at: now,
+                replicas: current,
+            });
         }
 
-        self.changes.retain(|(at, _)| *at + REMEMBERED > now);
-        let attempt = self.attempt.take().filter(|(_, _, to)| *to == current);
-        self.changes
-            .extend(attempt.map(|(at, from, to)| (at, to - from)));
+        self.changes.retain(|past| past.at + REMEMBERED > now);
+        let attempt = self.attempt.take().filter(|change| change.to == current);
+        self.changes.extend(attempt);
     }
 
     fn allowed(&self, spec: &HorizontalPodAutoscalerSpec, current: i32, now: Timestamp) -> Allowed {
@@ -174,11 +213,17 @@ impl History {
         let most = self.bounds(
             up,
             &[policy("Pods", 4), policy("Percent", 100)],
-            1,
+            Direction::Up,
             current,
             now,
         );
-        let least = self.bounds(down, &[policy("Percent", 100)], -1, current, now);
+        let least = self.bounds(
+            down,
+            &[policy("Percent", 100)],
+            Direction::Down,
+            current,
+            now,
+        );
         Allowed {
             least: least.min(current),
             most: most.max(current),
@@ -190,47 +235,48 @@ impl History {
         &self,
         rules: Option<&HPAScalingRules>,
         defaults: &[HPAScalingPolicy],
-        direction: i32,
+        direction: Direction,
         current: i32,
         now: Timestamp,
     ) -> i32 {
-        let select = rules
-            .and_then(|rules| rules.select_policy.as_deref())
-            .unwrap_or("Max");
-        if select == "Disabled" {
-            return current;
-        }
+        let takes_largest_change = match rules.and_then(|rules| rules.select_policy.as_deref()) {
+            Some("Disabled") => return current,
+            None | Some("Max") => true,
+            Some(_) => false,
+        };
 
         let policies = rules
             .and_then(|rules| rules.policies.as_deref())
             .filter(|policies| !policies.is_empty());
         let bounds = policies.unwrap_or(defaults).iter().map(|policy| {
             let period = Duration::from_secs(policy.period_seconds.unsigned_abs().into());
-            let recent = self.changes.iter().filter(|(at, _)| *at + period > now);
+            let recent = self.changes.iter().filter(|past| past.at + period > now);
             // A policy limits the change over its whole period, so it starts from the count back
             // then.
-            let before = recent.fold(current, |count, (_, change)| count.saturating_sub(*change));
-            match policy.type_.as_str() {
-                "Pods" => before.saturating_add(direction * policy.value),
-                _ => {
-                    let exact =
-                        f64::from(before) * (1.0 + f64::from(direction * policy.value) / 100.0);
-                    (if direction > 0 {
-                        exact.ceil()
-                    } else {
-                        exact.floor()
-                    }) as i32
-                }
-            }
+            let before = recent.fold(current, |count, past| {
+                count.saturating_sub(past.to - past.from)
+            });
+            bound(policy, direction, before)
         });
 
         // The largest change is the lowest count when scaling down.
-        let bound = if (select == "Max") == (direction > 0) {
+        let bound = if takes_largest_change == (direction == Direction::Up) {
             bounds.max()
         } else {
             bounds.min()
         };
         bound.unwrap_or(current)
+    }
+}
+
+/// The count that one policy allows at the end of a period that began with `before` replicas.
+fn bound(policy: &HPAScalingPolicy, direction: Direction, before: i32) -> i32 {
+    let scaled = |percent: i32| f64::from(before) * (1.0 + f64::from(percent) / 100.0);
+    match (policy.type_.as_str(), direction) {
+        ("Pods", Direction::Up) => before.saturating_add(policy.value),
+        ("Pods", Direction::Down) => before.saturating_sub(policy.value),
+        (_, Direction::Up) => scaled(policy.value).ceil() as i32,
+        (_, Direction::Down) => scaled(-policy.value).floor() as i32,
     }
 }
 

@@ -24,6 +24,34 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
+/// Why a scale or a metric cannot be read. Most of the texts are those of Kubernetes.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("no matches for kind {kind:?} in group {group:?}")]
+    UnknownKind { kind: String, group: String },
+    #[error("objects of kind {0} are not in a namespace")]
+    NotNamespaced(String),
+    #[error("unable to fetch metrics from {group}: {cause}")]
+    Fetch {
+        group: &'static str,
+        cause: Box<Self>,
+    },
+    #[error(transparent)]
+    InvalidRequest(#[from] http::Error),
+    #[error("no answer in time")]
+    Timeout,
+    #[error("{0}")]
+    Failed(String),
+    #[error("no known available metric versions found")]
+    UnknownVersion,
+    #[error("no metrics returned")]
+    Empty,
+    #[error("the server returned {0} results when we asked for exactly one")]
+    SeveralResults(usize),
+    #[error("invalid value: {0}")]
+    InvalidValue(String),
+}
+
 /// A request for a metric.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Query {
@@ -36,14 +64,11 @@ pub(crate) struct Query {
 pub(crate) fn target(
     autoscaler: &HorizontalPodAutoscaler,
     kinds: &[Resource],
-) -> Result<Target, String> {
+) -> Result<Target, ReadError> {
     let reference = &autoscaler.spec.scale_target_ref;
     let resource = resource_of(reference, kinds)?;
     if !resource.namespaced {
-        return Err(format!(
-            "objects of kind {} are not in a namespace",
-            reference.kind
-        ));
+        return Err(ReadError::NotNamespaced(reference.kind.clone()));
     }
     Ok(Target::new(
         resource.clone(),
@@ -64,7 +89,7 @@ pub(crate) fn scale_path(target: &Target) -> String {
 fn resource_of<'a>(
     reference: &CrossVersionObjectReference,
     kinds: &'a [Resource],
-) -> Result<&'a Resource, String> {
+) -> Result<&'a Resource, ReadError> {
     let group = group_of(reference);
     let find = |group: &str| {
         kinds
@@ -74,12 +99,12 @@ fn resource_of<'a>(
     // Old manifests name Deployments without a group, or in the one that they came from.
     let is_legacy_group = matches!(group, "" | "extensions");
     let moved = || if is_legacy_group { find("apps") } else { None };
-    find(group).or_else(moved).ok_or_else(|| {
-        format!(
-            "no matches for kind {:?} in group {group:?}",
-            reference.kind
-        )
-    })
+    find(group)
+        .or_else(moved)
+        .ok_or_else(|| ReadError::UnknownKind {
+            kind: reference.kind.clone(),
+            group: group.to_owned(),
+        })
 }
 
 fn group_of(reference: &CrossVersionObjectReference) -> &str {
@@ -95,7 +120,7 @@ impl Query {
         metric: &MetricSpec,
         scale: &Scale,
         kinds: &[Resource],
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ReadError> {
         let pods = ("labelSelector", scale.selector_text.clone());
         let series = |metric: &MetricIdentifier| label_selector::syntax(&json!(metric.selector));
         let (group, path, parameters) = if let Some(source) = &metric.pods {
@@ -143,7 +168,10 @@ impl Query {
 }
 
 /// The path of an object in the custom metrics API.
-fn described(object: &CrossVersionObjectReference, kinds: &[Resource]) -> Result<String, String> {
+fn described(
+    object: &CrossVersionObjectReference,
+    kinds: &[Resource],
+) -> Result<String, ReadError> {
     // Whichever is named, an autoscaler sees only its own namespace.
     if object.kind == "Namespace" && group_of(object).is_empty() {
         return Ok("metrics".to_owned());
@@ -172,10 +200,10 @@ pub(crate) fn custom_version(group: &Value) -> Option<&str> {
 
 /// Reads the answer to a metric's [`Query`]. What is read is the same in both versions of the
 /// custom metrics API.
-pub(crate) fn samples(metric: &MetricSpec, list: &Value) -> Result<Vec<Sample>, String> {
+pub(crate) fn samples(metric: &MetricSpec, list: &Value) -> Result<Vec<Sample>, ReadError> {
     let all = items(list, "/items");
     if all.is_empty() {
-        return Err("no metrics returned".to_owned());
+        return Err(ReadError::Empty);
     }
 
     if let Some(source) = &metric.resource {
@@ -192,15 +220,12 @@ pub(crate) fn samples(metric: &MetricSpec, list: &Value) -> Result<Vec<Sample>, 
     }
 
     if metric.object.is_some() && all.len() > 1 {
-        return Err(format!(
-            "the server returned {} results when we asked for exactly one",
-            all.len()
-        ));
+        return Err(ReadError::SeveralResults(all.len()));
     }
 
     let sample = |item: &Value| {
         let value = Quantity::from_json(&item["value"])
-            .map_err(|error| format!("invalid value: {error}"))?;
+            .map_err(|error| ReadError::InvalidValue(error.to_string()))?;
         let pod = if metric.pods.is_some() {
             text(item, "/describedObject/name")
         } else {

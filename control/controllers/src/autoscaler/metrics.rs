@@ -1,9 +1,8 @@
 //! Computes how many replicas a workload needs, from the samples of its metrics.
 
-use std::fmt::Display;
-
 use k8s_openapi::api::autoscaling::v2::{
-    HPAScalingRules, HorizontalPodAutoscalerSpec, MetricIdentifier, MetricSpec, MetricTarget,
+    CrossVersionObjectReference, HPAScalingRules, HorizontalPodAutoscalerSpec, MetricIdentifier,
+    MetricSpec, MetricTarget,
 };
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
@@ -11,10 +10,11 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::measurement::{Sample, Scale};
 use kontiki_kinds::catalog::label_selector;
 use kontiki_rules::quantity::{Format, Quantity};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use super::per_pod::{Goal, PerPod, PodsError};
-use crate::pods;
+use crate::pods::{self, Phase};
 
 /// Deviations from the target that cause no scaling.
 const TOLERANCE: f64 = 0.1;
@@ -33,60 +33,168 @@ pub(super) struct Proposal {
     /// The metric, for messages.
     pub name: String,
     /// The metric's entry in `status.currentMetrics`.
-    pub status: Value,
+    pub status: MetricStatus,
+}
+
+/// The default stands for a metric that has failed.
+#[derive(Default, Serialize)]
+pub(super) struct MetricStatus {
+    #[serde(rename = "type")]
+    type_: String,
+    #[serde(flatten)]
+    source: Option<SourceStatus>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+enum SourceStatus {
+    Resource {
+        name: String,
+        current: Current,
+    },
+    ContainerResource {
+        name: String,
+        current: Current,
+        container: String,
+    },
+    Pods {
+        metric: MetricIdentifier,
+        current: Current,
+    },
+    Object {
+        metric: MetricIdentifier,
+        current: Current,
+        described_object: CrossVersionObjectReference,
+    },
+    External {
+        metric: MetricIdentifier,
+        current: Current,
+    },
+}
+
+/// The value of a metric. The strings are quantities.
+#[derive(Clone, Serialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+enum Current {
+    Total {
+        value: String,
+    },
+    Average {
+        average_value: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        average_utilization: Option<i32>,
+    },
+}
+
+impl Current {
+    fn average(millis: i64) -> Self {
+        Self::Average {
+            average_value: format_millis(millis, Format::DecimalSi),
+            average_utilization: None,
+        }
+    }
+}
+
+/// The value of a metric, and the replicas that follow from it.
+struct Reading {
+    replicas: i32,
+    name: String,
+    current: Current,
+}
+
+/// Why a metric cannot be used. The texts are those of Kubernetes.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MetricError {
+    #[error("unknown metric source type {0:?}")]
+    UnknownSource(String),
+    #[error("unable to get {what}: {why}")]
+    NotRead { what: String, why: String },
+    #[error("failed to get {resource} {what}: {cause}")]
+    OfResource {
+        resource: String,
+        what: &'static str,
+        cause: Box<Self>,
+    },
+    #[error("neither a value target nor an average value target was set")]
+    NoTarget,
+    #[error("unable to calculate ready pods: {0}")]
+    ReadyPods(PodsError),
+    #[error(transparent)]
+    Pods(#[from] PodsError),
+}
+
+impl MetricError {
+    fn not_read(what: String, why: &str) -> Self {
+        Self::NotRead {
+            what,
+            why: why.to_owned(),
+        }
+    }
 }
 
 impl Workload<'_> {
-    /// # Errors
-    /// Why the metric cannot be used.
     pub(super) fn proposal(
         &self,
         metric: &MetricSpec,
         samples: Result<&[Sample], &str>,
-    ) -> Result<Proposal, String> {
-        let (field, mut proposal) = if let Some(source) = &metric.resource {
-            (
-                "resource",
-                self.of_resource(&source.name, None, &source.target, samples)?,
-            )
+    ) -> Result<Proposal, MetricError> {
+        let (source, reading) = if let Some(source) = &metric.resource {
+            let reading = self.of_resource(&source.name, None, &source.target, samples)?;
+            let status = SourceStatus::Resource {
+                name: source.name.clone(),
+                current: reading.current.clone(),
+            };
+            (status, reading)
         } else if let Some(source) = &metric.container_resource {
-            (
-                "containerResource",
-                self.of_resource(
-                    &source.name,
-                    Some(&source.container),
-                    &source.target,
-                    samples,
-                )?,
-            )
+            let container = Some(source.container.as_str());
+            let reading = self.of_resource(&source.name, container, &source.target, samples)?;
+            let status = SourceStatus::ContainerResource {
+                name: source.name.clone(),
+                container: source.container.clone(),
+                current: reading.current.clone(),
+            };
+            (status, reading)
         } else if let Some(source) = &metric.pods {
-            (
-                "pods",
-                self.of_pods(&source.metric, &source.target, samples)?,
-            )
+            let reading = self.of_pods(&source.metric, &source.target, samples)?;
+            let status = SourceStatus::Pods {
+                metric: source.metric.clone(),
+                current: reading.current.clone(),
+            };
+            (status, reading)
         } else if let Some(source) = &metric.object {
             let object = &source.described_object;
             let name = format!("{} metric {}", object.kind, source.metric.name);
             // Upstream goes by the type here, and by the fields for all other metrics.
             let is_average = source.target.type_ == "AverageValue";
-            let mut proposal =
-                self.of_total(name, &source.metric, (&source.target, is_average), samples)?;
-            proposal.status["describedObject"] = json!(object);
-            ("object", proposal)
+            let reading = self.of_total(name, &source.target, is_average, samples)?;
+            let status = SourceStatus::Object {
+                described_object: object.clone(),
+                metric: source.metric.clone(),
+                current: reading.current.clone(),
+            };
+            (status, reading)
         } else if let Some(source) = &metric.external {
             let selector = label_selector::syntax(&json!(source.metric.selector));
             let name = format!("external metric {}({selector})", source.metric.name);
             let is_average = source.target.average_value.is_some();
-            (
-                "external",
-                self.of_total(name, &source.metric, (&source.target, is_average), samples)?,
-            )
+            let reading = self.of_total(name, &source.target, is_average, samples)?;
+            let status = SourceStatus::External {
+                metric: source.metric.clone(),
+                current: reading.current.clone(),
+            };
+            (status, reading)
         } else {
-            return Err(format!("unknown metric source type {:?}", metric.type_));
+            return Err(MetricError::UnknownSource(metric.type_.clone()));
         };
 
-        proposal.status = json!({"type": metric.type_, field: proposal.status});
-        Ok(proposal)
+        Ok(Proposal {
+            replicas: reading.replicas,
+            name: reading.name,
+            status: MetricStatus {
+                type_: metric.type_.clone(),
+                source: Some(source),
+            },
+        })
     }
 
     fn of_resource(
@@ -95,7 +203,7 @@ impl Workload<'_> {
         container: Option<&str>,
         target: &MetricTarget,
         samples: Result<&[Sample], &str>,
-    ) -> Result<Proposal, String> {
+    ) -> Result<Reading, MetricError> {
         let (goal, what, name) = match (&target.average_value, target.average_utilization) {
             (Some(average), _) => (
                 Goal::Average(millis(average)),
@@ -121,32 +229,27 @@ impl Workload<'_> {
             }
         };
 
-        let failed = |why: &dyn Display| format!("failed to get {resource} {what}: {why}");
-        let samples = samples.map_err(|why| {
-            failed(&format!(
-                "unable to get metrics for resource {resource}: {why}"
-            ))
-        })?;
-        let per_pod =
-            PerPod::new(self, goal, samples, resource == "cpu").map_err(|error| failed(&error))?;
+        let per_pod = samples
+            .map_err(|why| MetricError::not_read(format!("metrics for resource {resource}"), why))
+            .and_then(|samples| Ok(PerPod::new(self, goal, samples, resource == "cpu")?))
+            .map_err(|cause| MetricError::OfResource {
+                resource: resource.to_owned(),
+                what,
+                cause: Box::new(cause),
+            })?;
 
         let format = if resource == "memory" {
             Format::BinarySi
         } else {
             Format::DecimalSi
         };
-        let mut status = json!({"name": resource, "current": {"averageValue": format_millis(per_pod.average(), format)}});
-        if let Some(percent) = per_pod.utilization() {
-            status["current"]["averageUtilization"] = percent.into();
-        }
-        if let Some(container) = container {
-            status["container"] = container.into();
-        }
-
-        Ok(Proposal {
+        Ok(Reading {
             replicas: per_pod.replicas(self),
             name,
-            status,
+            current: Current::Average {
+                average_value: format_millis(per_pod.average(), format),
+                average_utilization: per_pod.utilization(),
+            },
         })
     }
 
@@ -155,28 +258,27 @@ impl Workload<'_> {
         metric: &MetricIdentifier,
         target: &MetricTarget,
         samples: Result<&[Sample], &str>,
-    ) -> Result<Proposal, String> {
+    ) -> Result<Reading, MetricError> {
         let samples =
-            samples.map_err(|why| format!("unable to get metric {}: {why}", metric.name))?;
+            samples.map_err(|why| MetricError::not_read(format!("metric {}", metric.name), why))?;
         let goal = Goal::Average(target.average_value.as_ref().map_or(0, millis));
-        let per_pod = PerPod::new(self, goal, samples, false).map_err(|error| error.to_string())?;
-        let status = json!({"metric": metric, "current": {"averageValue": format_millis(per_pod.average(), Format::DecimalSi)}});
-        Ok(Proposal {
+        let per_pod = PerPod::new(self, goal, samples, false)?;
+        Ok(Reading {
             replicas: per_pod.replicas(self),
             name: format!("pods metric {}", metric.name),
-            status,
+            current: Current::average(per_pod.average()),
         })
     }
 
-    /// Makes a proposal for a metric of the whole workload. An average is over its replicas.
+    /// Reads a metric of the whole workload. An average is over its replicas.
     fn of_total(
         &self,
         name: String,
-        metric: &MetricIdentifier,
-        (target, is_average): (&MetricTarget, bool),
+        target: &MetricTarget,
+        is_average: bool,
         samples: Result<&[Sample], &str>,
-    ) -> Result<Proposal, String> {
-        let samples = samples.map_err(|why| format!("unable to get {name}: {why}"))?;
+    ) -> Result<Reading, MetricError> {
+        let samples = samples.map_err(|why| MetricError::not_read(name.clone(), why))?;
         let total = samples
             .iter()
             .map(|sample| sample.millis)
@@ -187,9 +289,7 @@ impl Workload<'_> {
         } else {
             &target.value
         };
-        let goal = goal
-            .as_ref()
-            .ok_or("neither a value target nor an average value target was set")?;
+        let goal = goal.as_ref().ok_or(MetricError::NoTarget)?;
         let ratio = total as f64 / millis(goal).max(1) as f64;
         let Scale {
             wanted, existing, ..
@@ -202,10 +302,7 @@ impl Workload<'_> {
             } else {
                 rounded_up(ratio)
             };
-            (
-                replicas,
-                json!({"averageValue": format_millis(average, Format::DecimalSi)}),
-            )
+            (replicas, Current::average(average))
         } else {
             let replicas = match wanted {
                 // Multiplied by the number of ready pods, the count could never leave zero.
@@ -213,16 +310,14 @@ impl Workload<'_> {
                 _ if self.is_tolerated(ratio) => wanted,
                 _ => self.scaled(ratio, self.ready_pods()? as f64),
             };
-            (
-                replicas,
-                json!({"value": format_millis(total, Format::DecimalSi)}),
-            )
+            let value = format_millis(total, Format::DecimalSi);
+            (replicas, Current::Total { value })
         };
 
-        Ok(Proposal {
+        Ok(Reading {
             replicas,
             name,
-            status: json!({"metric": metric, "current": current}),
+            current,
         })
     }
 
@@ -239,13 +334,12 @@ impl Workload<'_> {
         }
     }
 
-    fn ready_pods(&self) -> Result<usize, String> {
-        self.require_pods()
-            .map_err(|why| format!("unable to calculate ready pods: {why}"))?;
+    fn ready_pods(&self) -> Result<usize, MetricError> {
+        self.require_pods().map_err(MetricError::ReadyPods)?;
         Ok(self
             .pods
             .iter()
-            .filter(|pod| pods::phase(pod) == "Running" && pods::is_ready(pod))
+            .filter(|pod| pods::phase(pod) == Phase::Running && pods::is_ready(pod))
             .count())
     }
 

@@ -11,7 +11,7 @@ use kontiki_informers::object::Object;
 use kontiki_rules::containers::long_running;
 
 use super::metrics::{Workload, millis, rounded_up};
-use crate::pods;
+use crate::pods::{self, Phase};
 
 /// Why the pods' samples give no average. The texts are those of Kubernetes.
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +90,7 @@ impl<'a> PerPod<'a> {
             .filter(|pod| pods::is_active(pod))
         {
             let (sum, used) = match samples.get(pod.name()) {
-                _ if pods::phase(pod) == "Pending" => (&mut all.unready, 0),
+                _ if pods::phase(pod) == Phase::Pending => (&mut all.unready, 0),
                 None => (&mut all.missing, 0),
                 Some(sample) if is_cpu && is_starting(pod, sample, workload.now) => {
                     (&mut all.unready, 0)

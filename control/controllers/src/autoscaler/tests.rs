@@ -20,7 +20,9 @@ pub(crate) fn measured(
     scale: &Value,
     answers: &[Value],
 ) -> Watched {
-    let scale = measurement::target(autoscaler, &KINDS).map(|target| Scale::read(target, scale));
+    let scale = measurement::target(autoscaler, &KINDS)
+        .map(|target| Scale::read(target, scale))
+        .map_err(|why| why.to_string());
     let metrics = autoscaler
         .spec
         .metrics
@@ -28,7 +30,7 @@ pub(crate) fn measured(
         .flatten()
         .zip(answers.iter().cycle());
     let metrics = metrics
-        .map(|(metric, answer)| measurement::samples(metric, answer))
+        .map(|(metric, answer)| measurement::samples(metric, answer).map_err(|why| why.to_string()))
         .collect();
     Watched::Measured(
         autoscaler.key(),

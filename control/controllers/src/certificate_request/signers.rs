@@ -13,6 +13,40 @@ const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 pub(crate) const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
 
+/// The rule that a request breaks. Where Kubernetes has the rule too, the text is its own.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("{0}")]
+    Unreadable(String),
+    #[error("invalid usage for client certificate: {0}")]
+    InvalidClientUsage(String),
+    #[error("missing required usage for client certificate: client auth")]
+    NoClientUsage,
+    #[error("usages did not match [{}]", .0.join(" "))]
+    OtherUsages([&'static str; 3]),
+    #[error("subject common name {0} is reserved for API servers")]
+    ReservedCommonName(String),
+    #[error("subject name {0:?} has control characters or surrounding spaces")]
+    AmbiguousName(String),
+    #[error("subject organization is not system:nodes")]
+    NotInNodes,
+    #[error("subject common name does not begin with {NODE_PREFIX}")]
+    NoNodeName,
+    #[error("invalid node name {name:?}: {rule}")]
+    InvalidNodeName { name: String, rule: String },
+    #[error("DNS or IP subjectAltName is required")]
+    NoHost,
+    #[error("{0} subjectAltNames are not allowed")]
+    ForbiddenNames(&'static str),
+    #[error(
+        "DNS subjectAltName {} is reserved for node agents",
+        agent_server_name("*")
+    )]
+    HostOfAgents,
+    #[error("DNS subjectAltName {API_SERVER_NAME} is reserved for API servers")]
+    HostOfApiServers,
+}
+
 pub(crate) fn is_own(signer: &str) -> bool {
     [CLIENT, KUBELET_CLIENT, KUBELET_SERVING].contains(&signer)
 }
@@ -22,7 +56,7 @@ pub(crate) fn check(
     spec: &CertificateSigningRequestSpec,
     subject: &Subject,
     usages: &[String],
-) -> Option<Result<Vec<Usage>, String>> {
+) -> Option<Result<Vec<Usage>, Refusal>> {
     let checked = match spec.signer_name.as_str() {
         CLIENT => client(subject, usages),
         KUBELET_CLIENT => kubelet_client(subject, usages),
@@ -32,32 +66,30 @@ pub(crate) fn check(
     Some(checked.map(|()| usages.iter().filter_map(|usage| known(usage)).collect()))
 }
 
-fn client(subject: &Subject, usages: &[String]) -> Result<(), String> {
+fn client(subject: &Subject, usages: &[String]) -> Result<(), Refusal> {
     let is_allowed =
         |usage: &&String| matches!(known(usage), Some(usage) if usage != Usage::ServerAuth);
     if let Some(usage) = usages.iter().find(|usage| !is_allowed(usage)) {
-        return Err(format!("invalid usage for client certificate: {usage}"));
+        return Err(Refusal::InvalidClientUsage(usage.clone()));
     }
-    if !usages.iter().any(|usage| usage == "client auth") {
-        return Err("missing required usage for client certificate: client auth".to_owned());
+    if !usages
+        .iter()
+        .any(|usage| known(usage) == Some(Usage::ClientAuth))
+    {
+        return Err(Refusal::NoClientUsage);
     }
     if is_api_server(&subject.common_name) {
-        return Err(format!(
-            "subject common name {} is reserved for API servers",
-            subject.common_name
-        ));
+        return Err(Refusal::ReservedCommonName(subject.common_name.clone()));
     }
 
     let mut names = subject.organizations.iter().chain([&subject.common_name]);
     if let Some(name) = names.find(|name| !is_unambiguous(name)) {
-        return Err(format!(
-            "subject name {name:?} has control characters or surrounding spaces"
-        ));
+        return Err(Refusal::AmbiguousName(name.clone()));
     }
     Ok(())
 }
 
-fn kubelet_client(subject: &Subject, usages: &[String]) -> Result<(), String> {
+fn kubelet_client(subject: &Subject, usages: &[String]) -> Result<(), Refusal> {
     in_nodes(subject)?;
     for (is_kind, kind) in ALTERNATIVE_NAMES {
         refuse(subject, is_kind, kind)?;
@@ -66,19 +98,22 @@ fn kubelet_client(subject: &Subject, usages: &[String]) -> Result<(), String> {
     // The guards of a running node compare names exactly.
     let node = node_name(subject)?;
     if let Some(rule) = names::dns1123_subdomain(node) {
-        return Err(format!("invalid node name {node:?}: {rule}"));
+        return Err(Refusal::InvalidNodeName {
+            name: node.to_owned(),
+            rule,
+        });
     }
     exactly(usages, "client auth")
 }
 
-fn kubelet_serving(subject: &Subject, usages: &[String]) -> Result<(), String> {
+fn kubelet_serving(subject: &Subject, usages: &[String]) -> Result<(), Refusal> {
     in_nodes(subject)?;
     let names = &subject.alternative_names;
     if !names
         .iter()
         .any(|name| matches!(name, AlternativeName::Dns(_) | AlternativeName::Address))
     {
-        return Err("DNS or IP subjectAltName is required".to_owned());
+        return Err(Refusal::NoHost);
     }
 
     for (is_kind, kind) in ALTERNATIVE_NAMES
@@ -98,14 +133,11 @@ fn kubelet_serving(subject: &Subject, usages: &[String]) -> Result<(), String> {
     })
 }
 
-fn check_not_reserved(dns_name: &str) -> Result<(), String> {
+fn check_not_reserved(dns_name: &str) -> Result<(), Refusal> {
     // Other clients than ours also ignore a final dot.
     let canonical = dns_name.trim_end_matches('.').to_ascii_lowercase();
     if node_of_server_name(&canonical).is_some() {
-        return Err(format!(
-            "DNS subjectAltName {} is reserved for node agents",
-            agent_server_name("*")
-        ));
+        return Err(Refusal::HostOfAgents);
     }
 
     // By this name, agents recognize API servers at any address.
@@ -114,9 +146,7 @@ fn check_not_reserved(dns_name: &str) -> Result<(), String> {
         ..Owner::default()
     };
     if owner.is_for(API_SERVER_NAME) {
-        return Err(format!(
-            "DNS subjectAltName {API_SERVER_NAME} is reserved for API servers"
-        ));
+        return Err(Refusal::HostOfApiServers);
     }
     Ok(())
 }
@@ -131,31 +161,31 @@ const ALTERNATIVE_NAMES: [(IsKind, &str); 4] = [
     (|name| matches!(name, AlternativeName::Uri), "URI"),
 ];
 
-fn refuse(subject: &Subject, is_kind: IsKind, kind: &str) -> Result<(), String> {
+fn refuse(subject: &Subject, is_kind: IsKind, kind: &'static str) -> Result<(), Refusal> {
     let found = subject.alternative_names.iter().any(is_kind);
     if found {
-        Err(format!("{kind} subjectAltNames are not allowed"))
+        Err(Refusal::ForbiddenNames(kind))
     } else {
         Ok(())
     }
 }
 
-fn in_nodes(subject: &Subject) -> Result<(), String> {
+fn in_nodes(subject: &Subject) -> Result<(), Refusal> {
     let is_node = subject.organizations == [NODES];
     if is_node {
         Ok(())
     } else {
-        Err("subject organization is not system:nodes".to_owned())
+        Err(Refusal::NotInNodes)
     }
 }
 
-fn node_name(subject: &Subject) -> Result<&str, String> {
+fn node_name(subject: &Subject) -> Result<&str, Refusal> {
     let name = subject.common_name.strip_prefix(NODE_PREFIX);
-    name.ok_or_else(|| format!("subject common name does not begin with {NODE_PREFIX}"))
+    name.ok_or(Refusal::NoNodeName)
 }
 
 /// Requires a digital signature and `purpose`. RSA keys may also encipher keys.
-fn exactly(usages: &[String], purpose: &str) -> Result<(), String> {
+fn exactly(usages: &[String], purpose: &'static str) -> Result<(), Refusal> {
     let has = |usage: &str| usages.iter().any(|found| found == usage);
     let is_allowed = |usage: &String| {
         ["digital signature", "key encipherment", purpose].contains(&usage.as_str())
@@ -166,7 +196,7 @@ fn exactly(usages: &[String], purpose: &str) -> Result<(), String> {
 
     let mut wanted = ["digital signature", "key encipherment", purpose];
     wanted.sort_unstable();
-    Err(format!("usages did not match [{}]", wanted.join(" ")))
+    Err(Refusal::OtherUsages(wanted))
 }
 
 fn known(usage: &str) -> Option<Usage> {
@@ -211,7 +241,7 @@ mod tests {
         match check(&spec, &subject, &usages) {
             None => "ignored".to_owned(),
             Some(Ok(usages)) => format!("{usages:?}"),
-            Some(Err(why)) => why,
+            Some(Err(why)) => why.to_string(),
         }
     }
 

@@ -34,7 +34,7 @@ use kontiki_rules::heartbeat::Pace;
 use kontiki_rules::taints::OUT_OF_SERVICE;
 
 use super::lag::Lag;
-use super::nodes::{is_failure, ready_status, taints_of};
+use super::nodes::{is_failure, is_ready, taints_of};
 use crate::limits;
 
 /// The median lag is computed again once this part of the nodes has renewed, so a renewal costs the
@@ -210,7 +210,7 @@ impl Heartbeats {
 
         let is_new = self.update(node.name(), now, |heartbeat| {
             heartbeat.is_expected = !has_failed;
-            heartbeat.is_ready = ready_status(node) == "True";
+            heartbeat.is_ready = is_ready(node);
             reported.is_some() && std::mem::replace(&mut heartbeat.status, reported) != reported
         });
         if is_new {

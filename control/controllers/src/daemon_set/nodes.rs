@@ -11,6 +11,7 @@ use kontiki_rules::affinity;
 use kontiki_scheduler::filter::untolerated;
 
 use super::{Changes, View, event};
+use crate::pods::Phase;
 use crate::{limits, pods};
 
 /// Conditions of a node that daemons have to live with.
@@ -171,7 +172,7 @@ pub(crate) fn manage(view: &View<'_>) -> Changes {
 }
 
 fn replace_finished(view: &View<'_>, pod: &Arc<Pod>, node: &str, changes: &mut Changes) {
-    let has_failed = pods::phase(pod) == "Failed";
+    let has_failed = pods::phase(pod) == Phase::Failed;
     let kept_until = pod
         .created_at()
         .map(|at| at + limits::FAILED_DAEMON_POD_KEPT);

@@ -365,7 +365,7 @@ fn progress_is_left_alone_while_no_replica_set_can_be_created() {
             None,
             now(),
         );
-        assert_eq!(status["conditions"][0], progress);
+        assert_eq!(json!(status)["conditions"][0], progress);
     }
 }
 

@@ -16,6 +16,7 @@ use kontiki_rules::events::EventRecord;
 use super::EVICTION_CONTROLLER;
 use crate::cluster::devices::{NO_EXECUTE, allocated, bound_pods, claims_in_use, pool_of};
 use crate::cluster::{Changed, Cluster};
+use crate::conditions::Status;
 use crate::controller::Controller;
 use crate::plan::{Attempt, Plan};
 use crate::pods;
@@ -89,7 +90,8 @@ fn evict(pod: &Pod, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     if !is_marked(pod) {
         let message = "Device Taint manager: deleting due to NoExecute taint";
-        let mark = pods::set_condition(pod, DISRUPTION_TARGET, "True", BY_TAINT, message, now);
+        let mark =
+            pods::set_condition(pod, DISRUPTION_TARGET, Status::True, BY_TAINT, message, now);
         plan.then([mark.into()]);
     }
 
@@ -105,8 +107,8 @@ fn evict(pod: &Pod, now: Timestamp) -> Plan {
 }
 
 pub(super) fn is_marked(pod: &Pod) -> bool {
-    pods::condition(pod, DISRUPTION_TARGET)
-        .is_some_and(|it| it.status == "True" && it.reason.as_deref() == Some(BY_TAINT))
+    pods::true_condition(pod, DISRUPTION_TARGET)
+        .is_some_and(|it| it.reason.as_deref() == Some(BY_TAINT))
 }
 
 pub(super) fn is_evicting(rule: &DeviceTaintRule) -> bool {

@@ -2,75 +2,60 @@
 
 use kontiki_informers::object::{Custom, Object};
 use kontiki_informers::resource::Key;
-use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::label_selector;
 use kontiki_tls::key_pair_from_pem;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{Problem, Verdict, permit, referent};
+use super::api::{GatewaySpec, ListenerSpec, Namespaces, Protocol};
+use super::permitted;
+use super::status::{Problem, Reason, Verdict};
 use crate::cluster::Cluster;
 use crate::cluster::gateways::{GATEWAY, GROUP, ROUTES};
 
 #[derive(Clone, Copy)]
-pub(crate) struct Listener<'a> {
+pub(super) struct Listener<'a> {
     pub gateway: &'a Custom,
-    pub spec: &'a Value,
+    pub spec: ListenerSpec<'a>,
 }
 
-pub(crate) fn listeners(gateway: &Custom) -> impl Iterator<Item = Listener<'_>> {
-    items(&gateway.spec, "/listeners")
-        .iter()
-        .map(move |spec| Listener { gateway, spec })
+pub(super) fn listeners(gateway: &Custom) -> impl Iterator<Item = Listener<'_>> {
+    let specs = GatewaySpec(&gateway.spec).listeners();
+    specs.iter().map(move |spec| Listener { gateway, spec })
 }
 
-impl<'a> Listener<'a> {
-    pub(crate) fn hostname(self) -> &'a str {
-        text(self.spec, "/hostname")
-    }
-
+impl Listener<'_> {
     fn speaks_http(self) -> bool {
-        matches!(text(self.spec, "/protocol"), "HTTP" | "HTTPS")
+        self.spec.protocol() != Protocol::Unsupported
     }
 
-    pub(crate) fn accepted(self) -> Verdict {
-        let conflicts = |other: Self| {
-            other.spec["port"] == self.spec["port"]
-                && other.spec["protocol"] != self.spec["protocol"]
+    pub(super) fn accepted(self) -> Verdict {
+        let spec = self.spec;
+        let conflicts = |other: Listener<'_>| {
+            other.speaks_http()
+                && other.spec.port() == spec.port()
+                && other.spec.protocol() != spec.protocol()
         };
 
         if !self.speaks_http() {
-            Err((
-                "UnsupportedProtocol",
-                "only HTTP and HTTPS are supported".to_owned(),
-            ))
-        } else if listeners(self.gateway)
-            .filter(|other| other.speaks_http())
-            .any(conflicts)
-        {
-            Err((
-                "ProtocolConflict",
-                "a listener with another protocol has the same port".to_owned(),
-            ))
-        } else if items(self.spec, "/tls/certificateRefs").len() > 1
-            || self.spec["tls"]["options"].is_object()
-        {
-            Err((
-                "UnsupportedValue",
-                "tls supports one certificate and no options".to_owned(),
-            ))
+            Err(Reason::UnsupportedProtocol.because("only HTTP and HTTPS are supported"))
+        } else if listeners(self.gateway).any(conflicts) {
+            let message = "a listener with another protocol has the same port";
+            Err(Reason::ProtocolConflict.because(message))
+        } else if spec.certificate_refs().len() > 1 || spec.tls_options().is_object() {
+            Err(Reason::UnsupportedValue.because("tls supports one certificate and no options"))
         } else {
             Ok(())
         }
     }
 
     /// The supported kinds of routes among those that it asks for.
-    pub(crate) fn kinds(self) -> Vec<&'static str> {
-        let wanted = items(self.spec, "/allowedRoutes/kinds");
-        let is_wanted = |kind: &&str| {
+    pub(super) fn kinds(self) -> Vec<&'static str> {
+        let wanted = self.spec.route_kinds();
+        let is_wanted = |kind: &str| {
             wanted.is_empty()
                 || wanted
                     .iter()
-                    .any(|of| of["kind"] == *kind && of["group"] == GROUP)
+                    .any(|of| of.kind() == kind && of.group() == Some(GROUP))
         };
         ROUTES
             .into_iter()
@@ -78,49 +63,44 @@ impl<'a> Listener<'a> {
             .collect()
     }
 
-    pub(crate) fn kinds_verdict(self) -> Verdict {
-        if items(self.spec, "/allowedRoutes/kinds").len() <= self.kinds().len() {
+    pub(super) fn kinds_verdict(self) -> Verdict {
+        if self.spec.route_kinds().len() <= self.kinds().len() {
             Ok(())
         } else {
-            Err((
-                "InvalidRouteKinds",
-                "only HTTPRoute and GRPCRoute are supported".to_owned(),
-            ))
+            Err(Reason::InvalidRouteKinds.because("only HTTPRoute and GRPCRoute are supported"))
         }
     }
 
-    pub(crate) fn admits(self, cluster: &Cluster, kind: &str, route: &Custom) -> bool {
-        let namespaces = &self.spec["allowedRoutes"]["namespaces"];
-        let is_allowed = match namespaces["from"].as_str().unwrap_or("Same") {
-            "All" => true,
-            "Same" => route.namespace() == self.gateway.namespace(),
-            "Selector" if namespaces["selector"].is_object() => {
+    pub(super) fn admits(self, cluster: &Cluster, kind: &str, route: &Custom) -> bool {
+        let selector = self.spec.namespace_selector();
+        let is_allowed = match self.spec.routes_from() {
+            Namespaces::All => true,
+            Namespaces::Unset | Namespaces::Same => route.namespace() == self.gateway.namespace(),
+            Namespaces::Selector if selector.is_object() => {
                 let namespace = cluster.namespaces.get(&Key::cluster(route.namespace()));
-                namespace.is_some_and(|of| {
-                    label_selector::matches(&namespaces["selector"], &json!(of.metadata.labels))
-                })
+                namespace
+                    .is_some_and(|of| label_selector::matches(selector, &json!(of.metadata.labels)))
             }
-            _ => false,
+            Namespaces::Selector | Namespaces::None | Namespaces::Unknown => false,
         };
         is_allowed && self.kinds().contains(&kind)
     }
 
     /// Chain and key as PEM; `None` for HTTP.
-    pub(crate) fn certificate(
+    pub(super) fn certificate(
         self,
         cluster: &Cluster,
     ) -> Result<Option<(String, String)>, Problem> {
-        if self.spec["protocol"] != "HTTPS" {
+        if self.spec.protocol() != Protocol::Https {
             return Ok(None);
         }
 
-        let invalid = |why: String| ("InvalidCertificateRef", why);
-        let reference = &self.spec["tls"]["certificateRefs"][0];
-        if reference["kind"] != "Secret" || !text(reference, "/group").is_empty() {
+        let invalid = |why: String| Reason::InvalidCertificateRef.because(why);
+        let reference = self.spec.certificate_refs().first();
+        let Some(reference) = reference.filter(|reference| reference.is_core("Secret")) else {
             return Err(invalid("tls.certificateRefs must name a Secret".to_owned()));
-        }
-        let name = referent(self.gateway, reference);
-        permit(cluster, (GATEWAY, self.gateway), ("Secret", &name))?;
+        };
+        let name = permitted(cluster, GATEWAY, self.gateway, reference)?;
 
         let secret = cluster
             .tls_secrets

@@ -4,17 +4,21 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Service;
 use kontiki_informers::action::Action;
 use kontiki_informers::object;
 use kontiki_informers::object::{Custom, Object};
 use kontiki_informers::resource::{Key, Resource, Target};
-use kontiki_kinds::catalog::json_fields::items;
 use kontiki_rules::gateway::{Gateway, Listener, SECRET_KEY, SECRET_NAMESPACE, SECRET_TYPE};
 use kontiki_rules::names;
 use serde_json::{Value, json};
 
+use super::api::{GatewaySpec, Namespaces, StoredStatus};
 use super::listeners::listeners;
-use super::{Problem, Report, Verdict, all, cache, is_ours, routes};
+use super::status::{
+    Address, ConditionType, GatewayStatus, ListenerStatus, Reason, Report, RouteKind, Verdict,
+};
+use super::{all, cache, is_ours, routes};
 use crate::cluster::Cluster;
 use crate::cluster::gateways::{GATEWAY, GROUP};
 use crate::plan::{OutcomeEvents, Plan, Step};
@@ -25,13 +29,13 @@ const ADDRESSES_MAX: usize = 16;
 type Ports = BTreeMap<u16, Vec<Listener>>;
 
 /// Adds the writes for a Gateway to `plan`, and returns its status.
-pub(crate) fn gateway(
-    cluster: &Cluster,
+pub(super) fn gateway<'a>(
+    cluster: &'a Cluster,
     resource: &Resource,
-    gateway: &Custom,
+    gateway: &'a Custom,
     report: Report,
     plan: &mut Plan,
-) -> Value {
+) -> GatewayStatus<'a> {
     let (mut ports, listener_statuses) = ports(cluster, gateway, report);
     let accepted = accepted(gateway);
     let name = service_name(gateway);
@@ -45,32 +49,24 @@ pub(crate) fn gateway(
         ports.clear();
     }
 
-    let existing = json!(existing);
-    let mut addresses: Vec<_> = items(&existing, "/status/loadBalancer/ingress")
-        .iter()
-        .filter_map(|point| Some(json!({"type": "IPAddress", "value": point.get("ip")?})))
-        .take(ADDRESSES_MAX)
-        .collect();
-    if ports.is_empty() {
-        addresses.clear();
-    }
-
+    let addresses = match existing {
+        Some(service) if !ports.is_empty() => addresses(service),
+        _ => Vec::new(),
+    };
     let programmed = if is_foreign {
-        Err(("NoResources", format!("the Service {name} exists already")))
+        Err(Reason::NoResources.because(format!("the Service {name} exists already")))
     } else if ports.is_empty() {
-        Err(("Invalid", "no listener can be served".to_owned()))
+        Err(Reason::Invalid.because("no listener can be served"))
     } else if addresses.is_empty() {
-        Err((
-            "AddressNotAssigned",
-            format!("the Service {name} has no address yet; its events say why"),
-        ))
+        let message = format!("the Service {name} has no address yet; its events say why");
+        Err(Reason::AddressNotAssigned.because(message))
     } else {
         Ok(())
     };
 
     let service = (!ports.is_empty()).then(|| service(resource, gateway, &ports));
     let service =
-        service.and_then(|wanted| write(Resource::SERVICE, name.clone(), &existing, wanted));
+        service.and_then(|wanted| write(Resource::SERVICE, name.clone(), &json!(existing), wanted));
 
     let served = json!(Gateway {
         service: (name.namespace, name.name),
@@ -99,19 +95,36 @@ pub(crate) fn gateway(
         outcome_events: outcome_events.clone(),
     }));
 
-    let mut conditions = report.conditions(
-        &gateway.status,
-        &[("Accepted", &accepted), ("Programmed", &programmed)],
-    );
-    if accepted.is_ok() && listeners(gateway).any(|listener| listener.accepted().is_err()) {
-        conditions[0]["reason"] = "ListenersNotValid".into();
+    let is_partial =
+        accepted.is_ok() && listeners(gateway).any(|listener| listener.accepted().is_err());
+    let old = Some(StoredStatus(&gateway.status));
+    let mut accepted = report.condition(old, ConditionType::Accepted, accepted);
+    if is_partial {
+        accepted.reason = Reason::ListenersNotValid;
     }
-    json!({"addresses": addresses, "conditions": conditions, "listeners": listener_statuses})
+    GatewayStatus {
+        addresses,
+        conditions: [
+            accepted,
+            report.condition(old, ConditionType::Programmed, programmed),
+        ],
+        listeners: listener_statuses,
+    }
+}
+
+fn addresses(service: &Service) -> Vec<Address<'_>> {
+    let status = service.status.as_ref();
+    let points = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    let ips = points
+        .into_iter()
+        .flatten()
+        .filter_map(|point| point.ip.as_deref());
+    ips.map(Address::Ip).take(ADDRESSES_MAX).collect()
 }
 
 /// Deletes the Secret of a Gateway that is gone, and also the Service of one that has changed its
 /// class.
-pub(crate) fn withdraw(cluster: &Cluster, key: &Key) -> Plan {
+pub(super) fn withdraw(cluster: &Cluster, key: &Key) -> Plan {
     let mut plan = Plan::nothing();
     let gateway = all(cluster, GATEWAY).find(|gateway| secret_name(gateway) == *key);
     if cache(cluster, GATEWAY).is_none() || gateway.is_some_and(|gateway| is_ours(cluster, gateway))
@@ -140,7 +153,11 @@ pub(crate) fn withdraw(cluster: &Cluster, key: &Key) -> Plan {
 }
 
 /// The listeners that work, and the status of all.
-fn ports(cluster: &Cluster, gateway: &Custom, report: Report) -> (Ports, Vec<Value>) {
+fn ports<'a>(
+    cluster: &Cluster,
+    gateway: &'a Custom,
+    report: Report,
+) -> (Ports, Vec<ListenerStatus<'a>>) {
     let mut ports = Ports::new();
     let mut statuses = Vec::new();
     for listener in listeners(gateway) {
@@ -151,39 +168,34 @@ fn ports(cluster: &Cluster, gateway: &Custom, report: Report) -> (Ports, Vec<Val
         let programmed = accepted
             .clone()
             .and(certificate)
-            .map_err(|(_, message): Problem| ("Invalid", message));
+            .map_err(|problem| Reason::Invalid.because(problem.message));
         let programmed = programmed.map(|certificate| {
-            let port = listener.spec["port"]
-                .as_u64()
+            let port = listener
+                .spec
+                .port()
                 .and_then(|port| port.try_into().ok())
                 .unwrap_or_default();
             ports.entry(port).or_default().push(Listener {
-                hostname: listener.hostname().to_owned(),
+                hostname: listener.spec.hostname().to_owned(),
                 certificate,
                 rules,
             });
         });
 
-        let name = &listener.spec["name"];
-        let old = items(&gateway.status, "/listeners")
-            .iter()
-            .find(|old| old["name"] == *name)
-            .unwrap_or(&Value::Null);
-        let conditions = report.conditions(
-            old,
-            &[
-                ("Accepted", &accepted),
-                ("ResolvedRefs", &resolved),
-                ("Programmed", &programmed),
+        let name = listener.spec.name();
+        let mut stored = StoredStatus(&gateway.status).listeners().iter();
+        let old = stored.find(|old| old.name() == name);
+        let kinds = listener.kinds().into_iter();
+        statuses.push(ListenerStatus {
+            name,
+            supported_kinds: kinds.map(|kind| RouteKind { group: GROUP, kind }).collect(),
+            attached_routes: attached,
+            conditions: [
+                report.condition(old, ConditionType::Accepted, accepted),
+                report.condition(old, ConditionType::ResolvedRefs, resolved),
+                report.condition(old, ConditionType::Programmed, programmed),
             ],
-        );
-        let kinds: Vec<_> = listener
-            .kinds()
-            .iter()
-            .map(|kind| json!({"group": GROUP, "kind": kind}))
-            .collect();
-        statuses
-            .push(json!({"name": name, "supportedKinds": kinds, "attachedRoutes": attached, "conditions": conditions}));
+        });
     }
 
     ports.values_mut().for_each(|listeners| {
@@ -193,35 +205,26 @@ fn ports(cluster: &Cluster, gateway: &Custom, report: Report) -> (Ports, Vec<Val
 }
 
 fn accepted(gateway: &Custom) -> Verdict {
-    let spec = &gateway.spec;
-    let addresses = items(&gateway.spec, "/addresses");
-    let (reason, message) = if addresses.len() > 1
+    let spec = GatewaySpec(&gateway.spec);
+    let addresses = spec.addresses();
+    if addresses.len() > 1
         || addresses
             .iter()
-            .any(|address| address["type"] != "IPAddress")
+            .any(|address| address.type_() != "IPAddress")
     {
-        (
-            "UnsupportedAddress",
-            "spec.addresses supports one IPAddress",
-        )
-    } else if spec["infrastructure"]["parametersRef"].is_object() {
-        ("InvalidParameters", "this controller has no parameters")
-    } else if spec["tls"].is_object() {
-        (
-            "Invalid",
-            "spec.tls is not supported: neither clients nor backends are authenticated",
-        )
-    } else if spec["allowedListeners"]["namespaces"]["from"]
-        .as_str()
-        .is_some_and(|from| from != "None")
-    {
-        ("Invalid", "spec.allowedListeners is not supported")
+        Err(Reason::UnsupportedAddress.because("spec.addresses supports one IPAddress"))
+    } else if spec.parameters_ref().is_object() {
+        Err(Reason::InvalidParameters.because("this controller has no parameters"))
+    } else if spec.tls().is_object() {
+        let message = "spec.tls is not supported: neither clients nor backends are authenticated";
+        Err(Reason::Invalid.because(message))
+    } else if !matches!(spec.listeners_from(), Namespaces::Unset | Namespaces::None) {
+        Err(Reason::Invalid.because("spec.allowedListeners is not supported"))
     } else if listeners(gateway).all(|listener| listener.accepted().is_err()) {
-        ("ListenersNotValid", "no listener is accepted")
+        Err(Reason::ListenersNotValid.because("no listener is accepted"))
     } else {
-        return Ok(());
-    };
-    Err((reason, message.to_owned()))
+        Ok(())
+    }
 }
 
 fn service_name(gateway: &Custom) -> Key {
@@ -241,18 +244,19 @@ fn service(resource: &Resource, gateway: &Custom, ports: &Ports) -> Value {
     let port = |port: &u16| json!({"name": format!("port-{port}"), "port": port, "protocol": "TCP", "targetPort": port});
     let mut metadata =
         json!({"ownerReferences": [object::controller_reference(resource, gateway)]});
-    for field in ["labels", "annotations"] {
-        if let Some(map) = gateway.spec["infrastructure"][field]
-            .as_object()
-            .filter(|map| !map.is_empty())
-        {
+    let given = GatewaySpec(&gateway.spec);
+    for (field, map) in [
+        ("labels", given.labels()),
+        ("annotations", given.annotations()),
+    ] {
+        if let Some(map) = map.as_object().filter(|map| !map.is_empty()) {
             metadata[field] = map.clone().into();
         }
     }
 
     let spec = json!({
         "type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": Value::from_iter(ports.keys().map(port)),
-        "loadBalancerIP": gateway.spec["addresses"][0]["value"],
+        "loadBalancerIP": given.addresses().first().and_then(|address| address.value()),
     });
     json!({"metadata": metadata, "spec": spec})
 }

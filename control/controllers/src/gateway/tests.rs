@@ -2,6 +2,8 @@ use kontiki_informers::action::Action;
 use std::sync::Arc;
 
 use kontiki_informers::cache::WatchEvent;
+use kontiki_kinds::catalog::json_fields::{items, text};
+use serde_json::Value;
 
 use super::*;
 use crate::cluster::fixture::now;

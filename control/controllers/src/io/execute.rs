@@ -7,6 +7,7 @@ use futures::StreamExt;
 use http::Method;
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
 use kontiki_auth::limits::TOKEN_EXPIRATION_S_MAX;
 use kontiki_auth::pki::signer::{CertificateOrder, Signer};
 use kontiki_connections::semaphores::Semaphores;
@@ -20,7 +21,7 @@ use kontiki_informers::resource::{Key, Resource, Target};
 use kontiki_informers::untyped::Untyped;
 use kontiki_informers::volumes;
 use kontiki_rules::events::EventRecord;
-use kontiki_schema::typed::{self, authentication_v1, autoscaling_v1};
+use kontiki_schema::typed::{self, authentication_v1, authorization_v1, autoscaling_v1, core_v1};
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -395,11 +396,13 @@ impl Executor {
         let answer = self
             .request(Method::POST, path, Some(&review), JSON)
             .await?;
-        if answer["status"]["allowed"] == true {
+        let status = authorization_v1::SubjectAccessReview::of(&answer).status();
+        if status.allowed() {
             return Ok(());
         }
+        let spec = authorization_v1::SubjectAccessReview::of(&review).spec();
         Err(Failure::NotAllowed(
-            review["spec"]["resourceAttributes"].to_string(),
+            spec.resource_attributes().json().to_string(),
         ))
     }
 
@@ -580,22 +583,22 @@ fn delete_options(
     grace_period_s: Option<u32>,
     propagation: Option<Propagation>,
 ) -> Value {
-    let mut options =
-        json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": {"uid": uid}});
-    if let Some(version) = resource_version {
-        options["preconditions"]["resourceVersion"] = version.into();
-    }
-    if let Some(seconds) = grace_period_s {
-        options["gracePeriodSeconds"] = seconds.into();
-    }
-    if let Some(propagation) = propagation {
-        options["propagationPolicy"] = match propagation {
-            Propagation::Background => "Background".into(),
-            Propagation::Foreground => "Foreground".into(),
-            Propagation::Orphan => "Orphan".into(),
-        };
-    }
-    options
+    let policy = propagation.map(|propagation| match propagation {
+        Propagation::Background => "Background",
+        Propagation::Foreground => "Foreground",
+        Propagation::Orphan => "Orphan",
+    });
+    json!(DeleteOptions {
+        api_version: Some("v1".to_owned()),
+        kind: Some("DeleteOptions".to_owned()),
+        preconditions: Some(Preconditions {
+            uid: Some(uid.to_owned()),
+            resource_version: resource_version.map(str::to_owned),
+        }),
+        grace_period_seconds: grace_period_s.map(i64::from),
+        propagation_policy: policy.map(str::to_owned),
+        ..DeleteOptions::default()
+    })
 }
 
 fn removed(target: Target, uid: String) -> Written {
@@ -612,9 +615,10 @@ fn written(target: Target, response: Untyped) -> Written {
     let metadata = &response.metadata;
     // A namespace also has finalizers in its spec.
     let has_finalizers = |fields: Value| {
-        fields["spec"]["finalizers"]
-            .as_array()
-            .is_some_and(|f| !f.is_empty())
+        !core_v1::Namespace::of(&fields)
+            .spec()
+            .finalizers()
+            .is_empty()
     };
     let is_held = || {
         metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty())

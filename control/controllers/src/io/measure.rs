@@ -26,7 +26,7 @@ use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::autoscaler::measurement::{CUSTOM_METRICS, Query};
+use crate::autoscaler::measurement::{CUSTOM_METRICS, Query, ReadError};
 use crate::autoscaler::{forced, is_same, measurement};
 use crate::limits;
 
@@ -160,7 +160,7 @@ impl Meter {
             scale => {
                 return Measurement {
                     autoscaler,
-                    scale,
+                    scale: scale.map_err(|why| why.to_string()),
                     metrics: Vec::new(),
                 };
             }
@@ -171,7 +171,10 @@ impl Meter {
         for metric in specs.iter().take(limits::METRICS_PER_AUTOSCALER_MAX) {
             reads.push(self.samples(metric, &scale, kinds));
         }
-        let mut metrics = join_all(reads).await;
+        let results = join_all(reads).await.into_iter();
+        let mut metrics: Vec<_> = results
+            .map(|read| read.map_err(|why| why.to_string()))
+            .collect();
         // Results are matched to metrics by position, so those over the limit get one too.
         metrics.resize(
             specs.len(),
@@ -182,14 +185,15 @@ impl Meter {
         );
 
         // Somebody may have scaled the workload while a slow adapter answered.
+        let scale = self.scale(scale.target).await;
         Measurement {
             autoscaler,
-            scale: self.scale(scale.target).await,
+            scale: scale.map_err(|why| why.to_string()),
             metrics,
         }
     }
 
-    async fn scale(&self, target: Target) -> Result<Scale, String> {
+    async fn scale(&self, target: Target) -> Result<Scale, ReadError> {
         let answer = self
             .get(
                 &target.resource.group,
@@ -205,10 +209,13 @@ impl Meter {
         metric: &MetricSpec,
         scale: &Scale,
         kinds: &[Resource],
-    ) -> Result<Vec<Sample>, String> {
+    ) -> Result<Vec<Sample>, ReadError> {
         let Query { group, path } = Query::of(metric, scale, kinds)?;
         let namespace = &scale.target.key.namespace;
-        let failed = |why: String| format!("unable to fetch metrics from {group}: {why}");
+        let failed = |cause| ReadError::Fetch {
+            group,
+            cause: Box::new(cause),
+        };
 
         let mut version = "v1beta1".to_owned();
         if group == CUSTOM_METRICS {
@@ -218,7 +225,7 @@ impl Meter {
                 .map_err(failed)?;
             let known = measurement::custom_version(&offered);
             version = known
-                .ok_or_else(|| failed("no known available metric versions found".to_owned()))?
+                .ok_or_else(|| failed(ReadError::UnknownVersion))?
                 .to_owned();
         }
 
@@ -229,11 +236,8 @@ impl Meter {
         measurement::samples(metric, &list).map_err(failed)
     }
 
-    async fn get(&self, group: &str, namespace: &str, path: &str) -> Result<Value, String> {
-        let request = Request::get(path)
-            .header(ACCEPT, JSON)
-            .body(Vec::new())
-            .map_err(|error| error.to_string())?;
+    async fn get(&self, group: &str, namespace: &str, path: &str) -> Result<Value, ReadError> {
+        let request = Request::get(path).header(ACCEPT, JSON).body(Vec::new())?;
 
         let answer = async {
             // The namespace's share first, so that its waiting requests hold none of the group's.
@@ -254,8 +258,8 @@ impl Meter {
 
         let answer = tokio::time::timeout(limits::MEASUREMENT_TIMEOUT, answer).await;
         answer
-            .map_err(|_| "no answer in time")?
-            .map_err(|error| error.message)
+            .map_err(|_| ReadError::Timeout)?
+            .map_err(|error| ReadError::Failed(error.message))
     }
 }
 

@@ -13,8 +13,8 @@ use kontiki_informers::object::Object;
 use super::View;
 use crate::limits::RETIRED_POD_NAMES_MAX;
 use crate::plan::Plan;
-use crate::pods;
 use crate::pods::names;
+use crate::pods::{self, Phase};
 
 /// This annotation has the suffixes of the names, separated by commas, with the oldest first.
 pub(super) const ANNOTATION: &str = "kontiki/retired-pods";
@@ -42,7 +42,7 @@ pub(super) fn update(view: &View<'_>, work: &Plan) -> Option<String> {
         });
     let lost = view
         .tracked()
-        .filter(|pod| pod.is_terminating() || pods::phase(pod) == "Failed");
+        .filter(|pod| pod.is_terminating() || pods::phase(pod) == Phase::Failed);
     let all: BTreeSet<&str> = lost
         .map(|pod| pod.name())
         .chain(deleted)

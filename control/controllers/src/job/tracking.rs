@@ -14,6 +14,7 @@ use super::{View, retries, verdict};
 use crate::cluster::jobs::FINALIZER;
 use crate::garbage_collector::FOREGROUND;
 use crate::plan::Step;
+use crate::pods::Phase;
 use crate::{limits, pods};
 
 /// The totals of a Job, including the pods that are yet to be moved to its counters.
@@ -119,7 +120,7 @@ fn count_indexes(view: &View<'_>, status: &mut JobStatus) -> Tally {
         let Some(index) = indexes::of(pod).filter(|index| tally.is_open(view, *index)) else {
             continue;
         };
-        if pods::phase(pod) == "Succeeded" {
+        if pods::phase(pod) == Phase::Succeeded {
             tally.succeeded_indexes.insert(index);
         } else if is_running && retries::fails_index(view, pod) {
             tally.failed_indexes.insert(index);
@@ -159,7 +160,7 @@ fn track_finished(view: &View<'_>, uncounted: &mut Uncounted, tally: &Tally) {
             continue;
         }
 
-        if pods::phase(pod) == "Succeeded" {
+        if pods::phase(pod) == Phase::Succeeded {
             uncounted.succeeded.push(pod.uid().to_owned());
         } else {
             uncounted.failed.push(pod.uid().to_owned());
@@ -179,7 +180,7 @@ pub(super) fn are_all_counted(view: &View<'_>, status: &JobStatus) -> bool {
 fn needs_counting(view: &View<'_>, pod: &Pod) -> bool {
     match view.failure(pod) {
         Some(consequence) => consequence != Consequence::Ignore,
-        None => pods::phase(pod) == "Succeeded" && !view.is_indexed(),
+        None => pods::phase(pod) == Phase::Succeeded && !view.is_indexed(),
     }
 }
 

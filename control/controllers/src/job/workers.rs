@@ -19,8 +19,8 @@ use super::tracking::Tally;
 use super::{View, outcome_events, retired};
 use crate::cluster::jobs::{FINALIZER, KIND};
 use crate::plan::{Plan, Step};
-use crate::pods;
 use crate::pods::names::{self, Suffixes};
+use crate::pods::{self, Phase};
 
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
@@ -174,7 +174,7 @@ fn retry_at(view: &View<'_>, tally: &Tally, backoff: &Backoff) -> Option<Timesta
     let last_success = view
         .pods
         .iter()
-        .filter(|pod| pods::phase(pod) == "Succeeded")
+        .filter(|pod| pods::phase(pod) == Phase::Succeeded)
         .map(|pod| finished_at(pod, view.now))
         .max();
 

@@ -21,8 +21,9 @@ use parking_lot::Mutex;
 
 use super::removal::{fenced_at, is_out_of_service, removal_at};
 use super::{COMPONENT, OUT_OF_SERVICE, failed_at};
-use crate::cluster::nodes::{is_failure, ready_status, taints_of};
+use crate::cluster::nodes::{evicts, is_failure, is_ready, is_unknown, ready_status, taints_of};
 use crate::cluster::{Changed, Cluster};
+use crate::conditions::Status;
 use crate::controller::Controller;
 use crate::plan::{Attempt, Plan, Step};
 use crate::{ControllersConfig, pod_gc, pods};
@@ -115,18 +116,16 @@ impl Controller for Evictions {
 
         let unready_at = match ready_status(node) {
             _ if !pods::is_ready(pod) => None,
-            "False" => Some(now),
+            Some(Status::False) => Some(now),
             // A node that is back may report its pods before itself.
-            "Unknown" => cluster.heartbeats.still_silent_at(node.name(), now),
+            Some(Status::Unknown) => cluster.heartbeats.still_silent_at(node.name(), now),
             _ => None,
         };
         if unready_at.is_some_and(|at| at <= now) {
             return mark_not_ready(pod, now);
         }
 
-        let taints = taints_of(node)
-            .iter()
-            .filter(|taint| taint.effect == "NoExecute");
+        let taints = taints_of(node).iter().filter(|taint| evicts(taint));
         match taints
             .filter_map(|taint| eviction_at(cluster, pod, node, taint, since, now))
             .min()
@@ -136,7 +135,7 @@ impl Controller for Evictions {
             None if is_marked(pod) => Plan::one(pods::set_condition(
                 pod,
                 DISRUPTION_TARGET,
-                "False",
+                Status::False,
                 "",
                 "",
                 now,
@@ -163,13 +162,11 @@ fn remove(pod: &Pod, node: &Node) -> Plan {
 /// Whether a reconcile could find anything to do. For a pod on a healthy node it cannot.
 fn is_at_risk(cluster: &Cluster, pod: &Pod) -> bool {
     let node = pods::node_name(pod).and_then(|name| cluster.nodes.get(&Key::cluster(name)));
-    node.is_some_and(|node| {
-        ready_status(node) != "True" || !taints_of(node).is_empty() || is_marked(pod)
-    })
+    node.is_some_and(|node| !is_ready(node) || !taints_of(node).is_empty() || is_marked(pod))
 }
 
 fn counts_down(pod: &Pod, taint: &Taint) -> bool {
-    taint.effect == "NoExecute" && !is_failure(taint) && taints::toleration_s(pod, taint).is_some()
+    evicts(taint) && !is_failure(taint) && taints::toleration_s(pod, taint).is_some()
 }
 
 /// When the taint evicts the pod, if ever.
@@ -244,7 +241,12 @@ fn mark_not_ready(pod: &Pod, now: Timestamp) -> Plan {
     let reason = "NodeNotReady";
     let message = "Node is not ready";
     let mut plan = Plan::one(pods::set_condition(
-        pod, "Ready", "False", reason, message, now,
+        pod,
+        "Ready",
+        Status::False,
+        reason,
+        message,
+        now,
     ));
     plan.then([event(pod, true, reason, message.into())]);
     plan
@@ -253,12 +255,12 @@ fn mark_not_ready(pod: &Pod, now: Timestamp) -> Plan {
 /// Records the decision to evict the pod.
 pub(super) fn mark(pod: &Pod, now: Timestamp) -> Step {
     let message = "Taint manager: deleting due to NoExecute taint";
-    pods::set_condition(pod, DISRUPTION_TARGET, "True", BY_TAINT, message, now).into()
+    pods::set_condition(pod, DISRUPTION_TARGET, Status::True, BY_TAINT, message, now).into()
 }
 
 pub(super) fn is_marked(pod: &Pod) -> bool {
-    pods::condition(pod, DISRUPTION_TARGET)
-        .is_some_and(|c| c.status == "True" && c.reason.as_deref() == Some(BY_TAINT))
+    pods::true_condition(pod, DISRUPTION_TARGET)
+        .is_some_and(|c| c.reason.as_deref() == Some(BY_TAINT))
 }
 
 fn evict(cluster: &Cluster, pod: &Pod, node: &Node, now: Timestamp) -> Plan {
@@ -268,12 +270,12 @@ fn evict(cluster: &Cluster, pod: &Pod, node: &Node, now: Timestamp) -> Plan {
         "TaintManagerEviction",
         format!("Marking for deletion Pod {}", pod.key()),
     ));
-    if pods::condition(pod, DISRUPTION_TARGET).is_none_or(|c| c.status != "True") {
+    if pods::true_condition(pod, DISRUPTION_TARGET).is_none() {
         plan.then([mark(pod, now)]);
     }
     plan.then([pods::delete_action(pod, None).into()]);
 
-    let is_silent = ready_status(node) == "Unknown" && !is_out_of_service(node);
+    let is_silent = is_unknown(node) && !is_out_of_service(node);
     if is_silent && fencing::is_exclusive(pod) && fenced_at(cluster, pod, node).is_none() {
         let message = format!(
             "The pod may still run on {}. It is replaced when the node returns, is deleted or gets the taint \

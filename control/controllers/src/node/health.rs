@@ -3,14 +3,17 @@
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::object;
-use kontiki_informers::object::{Object, node_condition};
+use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_rules::events::EventRecord;
 use serde_json::json;
 
 use super::{COMPONENT, NOT_READY, UNREACHABLE, failed_at};
-use crate::cluster::nodes::{is_failure, ready_status, taints_of};
+use crate::cluster::nodes::{
+    Effect, condition_status, is_failure, is_unknown, ready_status, taints_of,
+};
 use crate::cluster::{Changed, Cluster};
+use crate::conditions::Status;
 use crate::controller::Controller;
 use crate::limits;
 use crate::plan::{Attempt, Plan, Step};
@@ -41,7 +44,7 @@ impl Controller for NodeHealth {
         let mut plan = Plan::nothing();
         if silent_at > now {
             plan.wake(silent_at);
-        } else if ready_status(node) != "Unknown" {
+        } else if !is_unknown(node) {
             plan.then(mark_unknown(node, now));
             // The taints follow once the condition is written.
             return plan;
@@ -87,14 +90,14 @@ fn mark_unknown(node: &Node, now: Timestamp) -> Vec<Step> {
         };
         let unknown = NodeCondition {
             type_: kind.into(),
-            status: "Unknown".into(),
+            status: Status::Unknown.name().into(),
             reason: Some(reason.into()),
             message: Some(message.into()),
             last_heartbeat_time: known.and_then(|at| conditions[at].last_heartbeat_time.clone()),
             last_transition_time: Some(object::time(now)),
         };
         match known {
-            Some(at) if conditions[at].status == "Unknown" => {}
+            Some(at) if conditions[at].status == unknown.status => {}
             Some(at) => conditions[at] = unknown,
             None => conditions.push(unknown),
         }
@@ -116,60 +119,63 @@ fn mark_unknown(node: &Node, now: Timestamp) -> Vec<Step> {
     ]
 }
 
+/// A taint that this controller adds and removes.
+struct OwnTaint {
+    key: &'static str,
+    effect: Effect,
+    is_wanted: bool,
+}
+
+impl OwnTaint {
+    fn is(&self, taint: &Taint) -> bool {
+        taint.key == self.key && Effect::of(taint) == Some(self.effect)
+    }
+}
+
+fn own_taints(node: &Node, evicts: bool) -> [OwnTaint; 9] {
+    let is_unready = ready_status(node) == Some(Status::False);
+    let is_unreachable = is_unknown(node);
+    let is_cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
+    let has = |kind| condition_status(node, kind) == Some(Status::True);
+
+    let no_schedule = |key, is_wanted| OwnTaint {
+        key,
+        effect: Effect::NoSchedule,
+        is_wanted,
+    };
+    let no_execute = |key, is_wanted| OwnTaint {
+        key,
+        effect: Effect::NoExecute,
+        is_wanted,
+    };
+    [
+        no_schedule(NOT_READY, is_unready),
+        no_execute(NOT_READY, is_unready && evicts),
+        no_schedule(UNREACHABLE, is_unreachable),
+        no_execute(UNREACHABLE, is_unreachable && evicts),
+        no_schedule("node.kubernetes.io/unschedulable", is_cordoned),
+        no_schedule("node.kubernetes.io/memory-pressure", has("MemoryPressure")),
+        no_schedule("node.kubernetes.io/disk-pressure", has("DiskPressure")),
+        no_schedule("node.kubernetes.io/pid-pressure", has("PIDPressure")),
+        no_schedule(
+            "node.kubernetes.io/network-unavailable",
+            has("NetworkUnavailable"),
+        ),
+    ]
+}
+
 /// Adds and removes our own taints according to the conditions, and keeps all others.
 fn wanted_taints(node: &Node, evicts: bool, now: Timestamp) -> Vec<Taint> {
-    let old = taints_of(node);
-    let condition = |kind: &str| node_condition(node, kind).map_or("", |c| c.status.as_str());
-    let ready = ready_status(node);
-    let ours = [
-        (NOT_READY, "NoSchedule", ready == "False"),
-        (NOT_READY, "NoExecute", ready == "False" && evicts),
-        (UNREACHABLE, "NoSchedule", ready == "Unknown"),
-        (UNREACHABLE, "NoExecute", ready == "Unknown" && evicts),
-        (
-            "node.kubernetes.io/unschedulable",
-            "NoSchedule",
-            node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true),
-        ),
-        (
-            "node.kubernetes.io/memory-pressure",
-            "NoSchedule",
-            condition("MemoryPressure") == "True",
-        ),
-        (
-            "node.kubernetes.io/disk-pressure",
-            "NoSchedule",
-            condition("DiskPressure") == "True",
-        ),
-        (
-            "node.kubernetes.io/pid-pressure",
-            "NoSchedule",
-            condition("PIDPressure") == "True",
-        ),
-        (
-            "node.kubernetes.io/network-unavailable",
-            "NoSchedule",
-            condition("NetworkUnavailable") == "True",
-        ),
-    ];
-
-    let rule = |taint: &Taint| {
-        ours.iter()
-            .find(|(key, effect, _)| *key == taint.key && *effect == taint.effect)
-    };
-    let mut taints: Vec<Taint> = old
-        .iter()
-        .filter(|t| rule(t).is_none_or(|(_, _, holds)| *holds))
-        .cloned()
-        .collect();
-    for (key, effect, _) in ours.iter().filter(|(_, _, holds)| *holds) {
-        if !taints.iter().any(|t| t.key == *key && t.effect == *effect) {
-            let time_added = Some(object::time(now));
+    let mut taints = taints_of(node).to_vec();
+    for own in own_taints(node, evicts) {
+        if !own.is_wanted {
+            taints.retain(|taint| !own.is(taint));
+        } else if !taints.iter().any(|taint| own.is(taint)) {
             taints.push(Taint {
-                key: (*key).into(),
-                effect: (*effect).into(),
+                key: own.key.into(),
+                effect: own.effect.name().into(),
                 value: None,
-                time_added,
+                time_added: Some(object::time(now)),
             });
         }
     }

@@ -20,7 +20,7 @@ use kontiki_rules::taints::{DEFAULT_TOLERATION_S, no_execute, tolerates};
 
 use super::{OUT_OF_SERVICE, UNREACHABLE, failed_at};
 use crate::cluster::devices::has_remote_device;
-use crate::cluster::nodes::{ready_status, taints_of};
+use crate::cluster::nodes::{evicts, is_ready, is_unknown, taints_of};
 use crate::cluster::{Cluster, NODE_LEASES};
 use crate::limits;
 
@@ -38,12 +38,12 @@ pub(super) fn removal_at(
     }
 
     let wait = wait?;
-    if ready_status(node) != "Unknown" {
+    if !is_unknown(node) {
         return None;
     }
     let taint = taints_of(node)
         .iter()
-        .find(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")?;
+        .find(|taint| taint.key == UNREACHABLE && evicts(taint))?;
 
     let is_stateful = pod.owners().iter().any(|owner| owner.kind == "StatefulSet");
     let due = if is_stateful || has_remote_device(cluster, pod) {
@@ -62,7 +62,7 @@ pub(super) fn removal_at(
 
 pub(super) fn is_out_of_service(node: &Node) -> bool {
     let mut taints = taints_of(node).iter();
-    ready_status(node) != "True" && taints.any(|taint| taint.key == OUT_OF_SERVICE)
+    !is_ready(node) && taints.any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
 /// When an unreachable node has stopped a pod of a StatefulSet; `None` if it never does.

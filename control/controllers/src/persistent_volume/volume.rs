@@ -18,9 +18,36 @@ use crate::plan::{Attempt, OutcomeEvents, Plan, Step};
 /// Keeps a volume until its data is deleted.
 pub(crate) const DELETION_FINALIZER: &str = "kubernetes.io/pv-controller";
 
+#[derive(Clone, Copy)]
+enum Phase {
+    Available,
+    Bound,
+    Released,
+    Failed,
+}
+
+impl Phase {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Available => "Available",
+            Self::Bound => "Bound",
+            Self::Released => "Released",
+            Self::Failed => "Failed",
+        }
+    }
+}
+
+/// What happens to a volume when its claim is gone.
+#[derive(Clone, Copy, PartialEq)]
+enum ReclaimPolicy {
+    Retain,
+    Delete,
+    Recycle,
+}
+
 pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Plan {
     // The reclaim policy may have changed.
-    let is_kept = is_local(volume) && policy(volume) == "Delete";
+    let is_kept = is_local(volume) && policy(volume) == ReclaimPolicy::Delete;
     // The API adds no finalizers to a deleted object.
     if is_kept != volume.has_finalizer(DELETION_FINALIZER) && !(is_kept && volume.is_terminating())
     {
@@ -35,7 +62,7 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
     let key = match volumes::claimant(volume) {
         Some(key) if !claim_uid.is_empty() => key,
         // A reference without a uid only reserves the volume.
-        _ => return set_phase(volume, "Available", "").map_or_else(Plan::nothing, Plan::one),
+        _ => return set_phase(volume, Phase::Available, "").map_or_else(Plan::nothing, Plan::one),
     };
     let Some(claim) = cluster
         .claims
@@ -55,7 +82,7 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
 
     match volumes::volume_name(claim) {
         Some(name) if name == volume.name() => {
-            let step = set_phase(volume, "Bound", "")
+            let step = set_phase(volume, Phase::Bound, "")
                 .or_else(|| local::finish_restoration(volume))
                 .or_else(|| note_use(cluster, volume, key));
             step.map_or_else(|| expand(volume, claim), Plan::one)
@@ -63,7 +90,7 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
         // The claim got another volume, so nobody needs this one.
         Some(_)
             if volume.annotation(volumes::PROVISIONED_BY).is_some()
-                && policy(volume) == "Delete" =>
+                && policy(volume) == ReclaimPolicy::Delete =>
         {
             release(cluster, volume, attempt, None)
         }
@@ -112,20 +139,21 @@ fn note_use(cluster: &Cluster, volume: &PersistentVolume, claim: Key) -> Option<
     })
 }
 
-fn policy(volume: &PersistentVolume) -> &str {
+fn policy(volume: &PersistentVolume) -> ReclaimPolicy {
     let policy = volume
         .spec
         .as_ref()
         .and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
-    policy.unwrap_or("Retain")
+    match policy {
+        Some("Delete") => ReclaimPolicy::Delete,
+        Some("Recycle") => ReclaimPolicy::Recycle,
+        _ => ReclaimPolicy::Retain,
+    }
 }
 
-fn phase(volume: &PersistentVolume) -> &str {
-    volume
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref())
-        .unwrap_or_default()
+fn is_in(volume: &PersistentVolume, phase: Phase) -> bool {
+    let status = volume.status.as_ref();
+    status.and_then(|status| status.phase.as_deref()) == Some(phase.name())
 }
 
 fn is_local(volume: &PersistentVolume) -> bool {
@@ -136,9 +164,10 @@ fn patch(volume: &PersistentVolume, subresource: Option<&'static str>, change: V
     object::patch(&VOLUME, volume, subresource, change).into()
 }
 
-fn set_phase(volume: &PersistentVolume, wanted: &str, message: &str) -> Option<Step> {
-    let status = json!({"status": {"phase": wanted, "message": if message.is_empty() { None } else { Some(message) }}});
-    (phase(volume) != wanted).then(|| patch(volume, Some("status"), status))
+fn set_phase(volume: &PersistentVolume, wanted: Phase, message: &str) -> Option<Step> {
+    let message = (!message.is_empty()).then_some(message);
+    let status = json!({"status": {"phase": wanted.name(), "message": message}});
+    (!is_in(volume, wanted)).then(|| patch(volume, Some("status"), status))
 }
 
 fn set_finalizer(volume: &PersistentVolume, is_kept: bool) -> Step {
@@ -189,24 +218,26 @@ fn release(
     attempt: &Attempt,
     condition: Option<Action>,
 ) -> Plan {
-    if !matches!(phase(volume), "Released" | "Failed") {
+    if !is_in(volume, Phase::Released) && !is_in(volume, Phase::Failed) {
         let mut plan = Plan::nothing();
         plan.then(condition.map(Step::from));
-        plan.then(set_phase(volume, "Released", ""));
+        plan.then(set_phase(volume, Phase::Released, ""));
         return plan;
     }
 
     let provisioner = volume.annotation(volumes::PROVISIONED_BY);
     match (policy(volume), provisioner) {
-        ("Recycle", _) => fail(
+        (ReclaimPolicy::Recycle, _) => fail(
             volume,
             "VolumeFailedRecycle",
             "No recycler plugin found for the volume!".to_owned(),
         ),
-        ("Delete", Some(volumes::LOCAL_PROVISIONER)) if cluster.has_local_storage => {
+        (ReclaimPolicy::Delete, Some(volumes::LOCAL_PROVISIONER)) if cluster.has_local_storage => {
             delete(cluster, volume, attempt)
         }
-        ("Delete", None) if volume.spec.as_ref().is_none_or(|spec| spec.csi.is_none()) => {
+        (ReclaimPolicy::Delete, None)
+            if volume.spec.as_ref().is_none_or(|spec| spec.csi.is_none()) =>
+        {
             let name = volume.name();
             let why = format!(
                 "error getting deleter volume plugin for volume {name:?}: no deletable volume plugin matched"
@@ -220,7 +251,7 @@ fn release(
 
 fn fail(volume: &PersistentVolume, reason: &'static str, message: String) -> Plan {
     let mut plan = Plan::nothing();
-    if let Some(status) = set_phase(volume, "Failed", &message) {
+    if let Some(status) = set_phase(volume, Phase::Failed, &message) {
         plan.then([status]);
         plan.then([volume_event(volume, reason, message).into()]);
     }
@@ -231,7 +262,7 @@ fn fail(volume: &PersistentVolume, reason: &'static str, message: String) -> Pla
 fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Plan {
     let mut plan = Plan::nothing();
     if let Some(Failure::Rejected { message, .. } | Failure::NoResponse(message)) = &attempt.last {
-        plan.then(set_phase(volume, "Failed", message));
+        plan.then(set_phase(volume, Phase::Failed, message));
         // Once the status shows the failure, there is nothing to write and the deletion is retried.
         if !plan.batches.is_empty() {
             return plan;

@@ -3,6 +3,7 @@
 
 use kontiki_schema::Gvk;
 use kontiki_schema::structural::Schema;
+use kontiki_schema::typed::apiextensions_v1::JSONSchemaProps;
 use serde_json::{Map, Value, json};
 
 use crate::limits;
@@ -55,10 +56,8 @@ impl<'a> Resolver<'a> {
         self.nodes_left -= 1;
         self.enclosing.push(schema);
         // A reference with a description is wrapped in `allOf`.
-        let resolved = match schema["$ref"]
-            .as_str()
-            .or(schema["allOf"][0]["$ref"].as_str())
-        {
+        let own = JSONSchemaProps::of(schema);
+        let resolved = match own.ref_().or_else(|| own.all_of().first()?.ref_()) {
             Some(reference) => {
                 let target = self
                     .schemas
@@ -72,10 +71,10 @@ impl<'a> Resolver<'a> {
     }
 
     fn resolve_parts(&mut self, schema: &'a Value) -> Value {
-        let is_int_or_string =
-            schema["format"] == "int-or-string" || schema["x-kubernetes-int-or-string"] == true;
+        let own = JSONSchemaProps::of(schema);
+        let is_int_or_string = own.format() == "int-or-string" || own.x_kubernetes_int_or_string();
         // A quantity is a string or a number.
-        if is_int_or_string || (schema["type"].is_null() && schema["oneOf"].is_array()) {
+        if is_int_or_string || (schema["type"].is_null() && own.one_of().json().is_array()) {
             return dynamic();
         }
 
@@ -86,7 +85,7 @@ impl<'a> Resolver<'a> {
             }
         }
 
-        if let Some(properties) = schema["properties"].as_object() {
+        if let Some(properties) = own.properties().json().as_object() {
             if properties.len() > self.nodes_left {
                 return dynamic();
             }

@@ -16,6 +16,7 @@ use kontiki_rules::events::EventRecord;
 
 use super::{COMPONENT, KIND, View, claims, identity};
 use crate::plan::{OutcomeEvents, Step};
+use crate::pods::Phase;
 use crate::{limits, pods};
 
 /// An ordinal, and its pod if there is one.
@@ -41,7 +42,7 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
             .map(|(_, pod)| *pod)
             .filter(|pod| !view.is_updated(pod))
     };
-    if strategy_type(view) == Some("Recreate") && old().next().is_some() {
+    if Strategy::of(view) == Strategy::Recreate && old().next().is_some() {
         let deletions = old().filter(|pod| !pod.is_terminating());
         return concurrently(deletions.map(|pod| delete(view, pod)));
     }
@@ -202,7 +203,7 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>, is_ordered: bool) -> (Vec<Vec
     }
 
     // A pending pod may be waiting for a claim that has been deleted.
-    let is_pending = pods::phase(pod) == "Pending";
+    let is_pending = pods::phase(pod) == Phase::Pending;
     let mut steps = if is_pending {
         claims::missing(view, ordinal)
     } else {
@@ -217,13 +218,28 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>, is_ordered: bool) -> (Vec<Vec
     (vec![steps], is_settled)
 }
 
-fn strategy_type<'a>(view: &'a View<'_>) -> Option<&'a str> {
-    view.set.spec.update_strategy.as_ref()?.type_.as_deref()
+/// How pods of old revisions are replaced.
+#[derive(PartialEq)]
+enum Strategy {
+    RollingUpdate,
+    Recreate,
+    OnDelete,
+}
+
+impl Strategy {
+    fn of(view: &View<'_>) -> Self {
+        let strategy = view.set.spec.update_strategy.as_ref();
+        match strategy.and_then(|strategy| strategy.type_.as_deref()) {
+            Some("Recreate") => Self::Recreate,
+            Some("OnDelete") => Self::OnDelete,
+            _ => Self::RollingUpdate,
+        }
+    }
 }
 
 /// Pods of old revisions to delete now.
 fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], is_ordered: bool) -> Vec<&'a Arc<Pod>> {
-    if strategy_type(view) == Some("OnDelete") {
+    if Strategy::of(view) == Strategy::OnDelete {
         return Vec::new();
     }
 
