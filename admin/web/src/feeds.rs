@@ -14,6 +14,7 @@ use kontiki_admin::api;
 use kontiki_admin::api::Failure;
 use kube::Client;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
@@ -119,7 +120,10 @@ impl App {
         self.feeds.0.lock().remove(&key);
     }
 
-    pub(super) fn polled(self: &Arc<Self>, path: &str, interval: Duration) -> Loaded<Value> {
+    pub(super) fn polled<T>(self: &Arc<Self>, path: &str, interval: Duration) -> Loaded<T>
+    where
+        T: DeserializeOwned + Send + Sync + 'static,
+    {
         let own = path.to_owned();
         self.feed(&format!("polled {path}"), move |app| {
             let path = own.clone();

@@ -148,6 +148,11 @@ pub(super) async fn open_shell(
     upgrade: WebSocketUpgrade,
 ) -> Response {
     let given = Parameters::of(&uri);
-    let container = ["namespace", "pod", "uid", "container"].map(|name| given.get(name).to_owned());
+    let container = shell::Container {
+        namespace: given.get("namespace").to_owned(),
+        pod: given.get("pod").to_owned(),
+        uid: given.get("uid").to_owned(),
+        name: given.get("container").to_owned(),
+    };
     upgrade.on_upgrade(move |page| shell::serve(app.client.clone(), page, container))
 }

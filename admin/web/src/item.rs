@@ -2,10 +2,59 @@
 
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::quantity::Quantity;
-use kontiki_schema::typed::{batch_v1, core_v1};
+use kontiki_schema::typed::{apps_v1, batch_v1, core_v1};
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 use serde_json::Value;
+
+/// The kinds that the view watches.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Kind {
+    Node,
+    #[default]
+    Pod,
+    Deployment,
+    StatefulSet,
+    DaemonSet,
+    ReplicaSet,
+    CronJob,
+    Job,
+}
+
+impl Kind {
+    /// All kinds, in the order of their discriminants.
+    pub(super) const ALL: [Self; 8] = [
+        Self::Node,
+        Self::Pod,
+        Self::Deployment,
+        Self::StatefulSet,
+        Self::DaemonSet,
+        Self::ReplicaSet,
+        Self::CronJob,
+        Self::Job,
+    ];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Node => "Node",
+            Self::Pod => "Pod",
+            Self::Deployment => "Deployment",
+            Self::StatefulSet => "StatefulSet",
+            Self::DaemonSet => "DaemonSet",
+            Self::ReplicaSet => "ReplicaSet",
+            Self::CronJob => "CronJob",
+            Self::Job => "Job",
+        }
+    }
+
+    pub(super) fn group(self) -> &'static str {
+        match self {
+            Self::Node | Self::Pod => "",
+            Self::Deployment | Self::StatefulSet | Self::DaemonSet | Self::ReplicaSet => "apps",
+            Self::CronJob | Self::Job => "batch",
+        }
+    }
+}
 
 /// The worst first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,7 +68,7 @@ pub(super) enum Health {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Item {
-    pub kind: &'static str,
+    pub kind: Kind,
     pub namespace: String,
     pub name: String,
     pub uid: String,
@@ -37,52 +86,89 @@ pub(super) struct Item {
     pub images: String,
     pub node: String,
     /// What a node can allocate.
+    pub allocatable: Amounts,
+}
+
+/// What a node or a container has, or uses.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Amounts {
     pub cpu_millis: i64,
     pub memory_bytes: i64,
 }
 
-pub(super) fn list<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
-    value
-        .pointer(pointer)
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
+impl Amounts {
+    /// Reads a map of quantities. One that is absent or invalid counts as 0.
+    pub(super) fn of(resources: &Value) -> Self {
+        let quantity = |name: &str| Quantity::from_json(&resources[name]).ok();
+        Self {
+            cpu_millis: quantity("cpu").map_or(0, Quantity::millis),
+            memory_bytes: quantity("memory").map_or(0, Quantity::units),
+        }
+    }
 }
 
-pub(super) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value
-        .pointer(pointer)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
+/// The numbers of a workload's pods.
+struct Replicas {
+    wanted: i64,
+    present: i64,
+    updated: i64,
+    ready: i64,
 }
 
-/// Millicores and bytes.
-pub(super) fn amounts(resources: &Value) -> (i64, i64) {
-    let quantity = |name: &str| Quantity::from_json(&resources[name]).ok();
-    (
-        quantity("cpu").map_or(0, Quantity::millis),
-        quantity("memory").map_or(0, Quantity::units),
-    )
+impl Replicas {
+    /// StatefulSets and ReplicaSets name their numbers as Deployments do.
+    fn of_deployment(set: apps_v1::Deployment<'_>) -> Self {
+        Self {
+            wanted: set.spec().replicas().unwrap_or(0),
+            present: set.status().replicas(),
+            updated: set.status().updated_replicas(),
+            ready: set.status().ready_replicas(),
+        }
+    }
+
+    fn of_daemon_set(set: apps_v1::DaemonSet<'_>) -> Self {
+        Self {
+            wanted: set.status().desired_number_scheduled(),
+            present: set.status().current_number_scheduled(),
+            updated: set.status().updated_number_scheduled(),
+            ready: set.status().number_ready(),
+        }
+    }
 }
 
-fn condition<'a>(object: &'a Value, name: &str, status: &str) -> Option<&'a Value> {
-    list(object, "/status/conditions")
-        .iter()
-        .find(|one| one["type"] == name && one["status"] == status)
+/// Returns the objects of a list.
+pub(super) fn items(list: &Value) -> &[Value] {
+    list["items"].as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The conditions of all kinds have these fields in common with a pod's.
+type Condition<'a> = core_v1::PodCondition<'a>;
+
+fn condition<'a>(object: &'a Value, name: &str, status: &str) -> Option<Condition<'a>> {
+    let mut conditions = core_v1::Pod::of(object).status().conditions().iter();
+    conditions.find(|one| one.type_() == name && one.status() == status)
+}
+
+/// Returns the spec of a pod, or of a workload's pods. A node's has no containers.
+fn pod_spec(kind: Kind, object: &Value) -> core_v1::PodSpec<'_> {
+    match kind {
+        Kind::Node | Kind::Pod => core_v1::Pod::of(object).spec(),
+        Kind::CronJob => {
+            let job = batch_v1::CronJob::of(object).spec().job_template();
+            job.spec().template().spec()
+        }
+        Kind::Deployment | Kind::StatefulSet | Kind::DaemonSet | Kind::ReplicaSet | Kind::Job => {
+            apps_v1::Deployment::of(object).spec().template().spec()
+        }
+    }
 }
 
 impl Item {
-    pub(super) fn of(kind: &'static str, object: &DynamicObject) -> Self {
+    pub(super) fn of(kind: Kind, object: &DynamicObject) -> Self {
         let metadata = &object.metadata;
         let fields = &object.data;
-        let pointers = [
-            "/spec/containers",
-            "/spec/template/spec/containers",
-            "/spec/jobTemplate/spec/template/spec/containers",
-        ];
-        let images = pointers
-            .iter()
-            .flat_map(|pointer| list(fields, pointer))
-            .map(|container| text(container, "/image"));
+        let containers = pod_spec(kind, fields).containers().iter();
+        let images = containers.map(|container| container.image());
         let owner = object
             .owner_references()
             .iter()
@@ -104,17 +190,18 @@ impl Item {
         };
 
         match kind {
-            "Node" => item.read_node(fields),
-            "Pod" => item.read_pod(fields),
-            "Job" => item.read_job(fields),
-            "CronJob" if batch_v1::CronJob::of(fields).spec().suspend() == Some(true) => {
-                item.set(Health::Done, "Suspended", "")
+            Kind::Node => item.read_node(fields),
+            Kind::Pod => item.read_pod(fields),
+            Kind::Job => item.read_job(fields),
+            Kind::CronJob => item.read_cron_job(fields),
+            Kind::DaemonSet => {
+                let replicas = Replicas::of_daemon_set(apps_v1::DaemonSet::of(fields));
+                item.read_replicas(fields, &replicas);
             }
-            "CronJob" => {
-                let schedule = batch_v1::CronJob::of(fields).spec().schedule();
-                item.set(Health::Good, schedule, "")
+            Kind::Deployment | Kind::StatefulSet | Kind::ReplicaSet => {
+                let replicas = Replicas::of_deployment(apps_v1::Deployment::of(fields));
+                item.read_replicas(fields, &replicas);
             }
-            _ => item.read_replicas(fields),
         }
         if metadata.deletion_timestamp.is_some() {
             item.set(Health::Done, "Terminating", "");
@@ -128,13 +215,13 @@ impl Item {
         self.message = message.to_owned();
     }
 
-    fn set_by(&mut self, health: Health, reason: &Value) {
-        self.set(health, text(reason, "/reason"), text(reason, "/message"));
+    fn set_by(&mut self, health: Health, condition: Condition<'_>) {
+        self.set(health, condition.reason(), condition.message());
     }
 
     fn read_node(&mut self, node: &Value) {
         let view = core_v1::Node::of(node);
-        (self.cpu_millis, self.memory_bytes) = amounts(view.status().allocatable().json());
+        self.allocatable = Amounts::of(view.status().allocatable().json());
         let mut conditions = view.status().conditions().iter();
         // `Ready` is healthy when true, the other conditions when false.
         match conditions.find(|one| (one.type_() == "Ready") != (one.status() == "True")) {
@@ -144,7 +231,7 @@ impl Item {
                 self.set(
                     Health::Bad,
                     "NotReady",
-                    ready.map_or("", |ready| text(ready, "/message")),
+                    ready.map_or("", |ready| ready.message()),
                 );
             }
             Some(trouble) => self.set(Health::Bad, trouble.type_(), trouble.message()),
@@ -170,19 +257,18 @@ impl Item {
         let stuck = all()
             .map(|container| container.state().waiting())
             .find(|waiting| !is_starting(waiting.reason()))
-            .map(|waiting| waiting.json());
+            .map(|waiting| (waiting.reason(), waiting.message()));
+        let unscheduled =
+            condition(pod, "PodScheduled", "False").map(|it| (it.reason(), it.message()));
 
-        match (
-            status.phase(),
-            stuck.or(condition(pod, "PodScheduled", "False")),
-        ) {
+        match (status.phase(), stuck.or(unscheduled)) {
             ("Succeeded", _) => self.set(Health::Done, "Completed", ""),
-            ("Failed", _) if !status.reason().is_empty() => self.set_by(Health::Bad, status.json()),
-            ("Failed", _) => self.set(Health::Bad, "Failed", ""),
-            (_, Some(reason)) if reason["reason"] == "SchedulingGated" => {
-                self.set_by(Health::Busy, reason)
+            ("Failed", _) if status.reason().is_empty() => self.set(Health::Bad, "Failed", ""),
+            ("Failed", _) => self.set(Health::Bad, status.reason(), status.message()),
+            (_, Some((reason @ "SchedulingGated", message))) => {
+                self.set(Health::Busy, reason, message)
             }
-            (_, Some(reason)) => self.set_by(Health::Bad, reason),
+            (_, Some((reason, message))) => self.set(Health::Bad, reason, message),
             ("Running", _) if condition(pod, "Ready", "True").is_some() => {
                 self.set(Health::Good, "Running", "")
             }
@@ -213,21 +299,20 @@ impl Item {
         }
     }
 
-    fn read_replicas(&mut self, set: &Value) {
-        let count = |fields: &[&str]| {
-            fields
-                .iter()
-                .find_map(|field| set["status"][field].as_i64())
-        };
-        self.wanted = set["spec"]["replicas"]
-            .as_i64()
-            .or(count(&["desiredNumberScheduled"]))
-            .unwrap_or(0);
-        self.ready = count(&["readyReplicas", "numberReady"]).unwrap_or(0);
+    fn read_cron_job(&mut self, job: &Value) {
+        let spec = batch_v1::CronJob::of(job).spec();
+        if spec.suspend() == Some(true) {
+            self.set(Health::Done, "Suspended", "");
+        } else {
+            self.set(Health::Good, spec.schedule(), "");
+        }
+    }
 
-        let present = count(&["replicas", "currentNumberScheduled"]).unwrap_or(0);
-        let is_updated = self.kind == "ReplicaSet"
-            || count(&["updatedReplicas", "updatedNumberScheduled"]).unwrap_or(0) >= present;
+    fn read_replicas(&mut self, set: &Value, replicas: &Replicas) {
+        self.wanted = replicas.wanted;
+        self.ready = replicas.ready;
+
+        let is_updated = self.kind == Kind::ReplicaSet || replicas.updated >= replicas.present;
         match condition(set, "ReplicaFailure", "True").or(condition(set, "Progressing", "False")) {
             Some(failure) => self.set_by(Health::Bad, failure),
             None if !is_updated => self.set(Health::Busy, "Rolling out", ""),
@@ -249,25 +334,40 @@ mod tests {
         let condition = |name: &str, status: &str| json!({"conditions": [{"type": name, "status": status, "reason": "Why"}]});
         let waiting = |reason: &str| json!({"containerStatuses": [{"state": {"waiting": {"reason": reason}}}]});
         let table = [
-            ("Node", condition("Ready", "True"), Health::Good, "Ready"),
-            ("Node", json!({}), Health::Bad, "NotReady"),
             (
-                "Pod",
+                Kind::Node,
+                condition("Ready", "True"),
+                Health::Good,
+                "Ready",
+            ),
+            (Kind::Node, json!({}), Health::Bad, "NotReady"),
+            (
+                Kind::Pod,
                 condition("PodScheduled", "False"),
                 Health::Bad,
                 "Why",
             ),
-            ("Pod", waiting("ContainerCreating"), Health::Busy, "Pending"),
-            ("Pod", waiting("ErrImagePull"), Health::Bad, "ErrImagePull"),
-            ("Job", condition("Failed", "True"), Health::Bad, "Why"),
             (
-                "Deployment",
+                Kind::Pod,
+                waiting("ContainerCreating"),
+                Health::Busy,
+                "Pending",
+            ),
+            (
+                Kind::Pod,
+                waiting("ErrImagePull"),
+                Health::Bad,
+                "ErrImagePull",
+            ),
+            (Kind::Job, condition("Failed", "True"), Health::Bad, "Why"),
+            (
+                Kind::Deployment,
                 json!({"replicas": 2, "readyReplicas": 1, "updatedReplicas": 1}),
                 Health::Busy,
                 "Rolling out",
             ),
             (
-                "Deployment",
+                Kind::Deployment,
                 json!({"replicas": 1, "readyReplicas": 1, "updatedReplicas": 1}),
                 Health::Good,
                 "Ready",
@@ -280,7 +380,7 @@ mod tests {
             assert_eq!(
                 (item.health, item.status.as_str()),
                 (health, word),
-                "{kind} {status}"
+                "{kind:?} {status}"
             );
         }
     }

@@ -17,6 +17,7 @@
 extern crate kontiki_output;
 
 mod actions;
+mod answers;
 mod colours;
 pub mod drill;
 mod feeds;

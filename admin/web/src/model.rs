@@ -11,19 +11,8 @@ use kube::runtime::watcher::{self, Event};
 use parking_lot::{RwLock, RwLockReadGuard};
 
 use super::App;
-use super::item::Item;
+use super::item::{Item, Kind};
 
-/// The kinds, with their groups. The order is that of [`Caches`].
-const KINDS: [(&str, &str); 8] = [
-    ("", "Node"),
-    ("", "Pod"),
-    ("apps", "Deployment"),
-    ("apps", "StatefulSet"),
-    ("apps", "DaemonSet"),
-    ("apps", "ReplicaSet"),
-    ("batch", "CronJob"),
-    ("batch", "Job"),
-];
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const REFUSED_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -34,7 +23,7 @@ pub(super) struct Model {
 }
 
 #[derive(Default)]
-pub(super) struct Caches([KindCache; KINDS.len()]);
+pub(super) struct Caches([KindCache; Kind::ALL.len()]);
 
 /// The objects of one kind. They stay through a failure, as last seen.
 #[derive(Default)]
@@ -49,16 +38,19 @@ pub(super) struct KindCache {
 
 impl Caches {
     pub(super) fn nodes(&self) -> &KindCache {
-        &self.0[0]
+        &self.0[Kind::Node as usize]
     }
 
     pub(super) fn pods(&self) -> &KindCache {
-        &self.0[1]
+        &self.0[Kind::Pod as usize]
     }
 
-    /// All but pods.
+    /// Returns the items of all kinds but nodes and pods.
     pub(super) fn workloads(&self) -> impl Iterator<Item = &Item> {
-        self.0[2..].iter().flat_map(|cache| cache.items.values())
+        let kinds = Kind::ALL
+            .into_iter()
+            .filter(|kind| !matches!(kind, Kind::Node | Kind::Pod));
+        kinds.flat_map(|kind| self.0[kind as usize].items.values())
     }
 
     pub(super) fn with_uid(&self, namespace: &str, name: &str, uid: &str) -> Option<&Item> {
@@ -77,23 +69,25 @@ impl Caches {
 impl App {
     pub(super) fn caches<'a>(self: &'a Arc<Self>) -> RwLockReadGuard<'a, Caches> {
         self.model.started.get_or_init(|| {
-            (0..KINDS.len()).for_each(|index| drop(tokio::spawn(self.clone().follow(index))))
+            for kind in Kind::ALL {
+                tokio::spawn(self.clone().follow(kind));
+            }
         });
         self.model.caches.read()
     }
 
-    async fn follow(self: Arc<Self>, index: usize) {
-        let (group, kind) = KINDS[index];
-        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind));
+    async fn follow(self: Arc<Self>, kind: Kind) {
+        let resource =
+            ApiResource::from_gvk(&GroupVersionKind::gvk(kind.group(), "v1", kind.name()));
         loop {
             let mut failure = self
-                .watch(index, Api::all_with(self.client.clone(), &resource), false)
+                .watch(kind, Api::all_with(self.client.clone(), &resource), false)
                 .await;
             // The user may have rights in one namespace only.
-            if failure.code == Some(403) && kind != "Node" {
+            if failure.code == Some(403) && kind != Kind::Node {
                 failure = self
                     .watch(
-                        index,
+                        kind,
                         Api::namespaced_with(self.client.clone(), &self.namespace, &resource),
                         true,
                     )
@@ -105,7 +99,7 @@ impl App {
             } else {
                 REFUSED_INTERVAL
             };
-            self.edit(index, |cache| {
+            self.edit(kind, |cache| {
                 if !failure.is_passing() {
                     cache.items.clear();
                 }
@@ -116,10 +110,10 @@ impl App {
     }
 
     /// Lists and watches until something fails.
-    async fn watch(&self, index: usize, api: Api<DynamicObject>, is_narrowed: bool) -> Failure {
+    async fn watch(&self, kind: Kind, api: Api<DynamicObject>, is_narrowed: bool) -> Failure {
         let mut events = watcher::watcher(api, watcher::Config::default()).boxed();
         let entry = |object: &DynamicObject| {
-            let item = Item::of(KINDS[index].1, object);
+            let item = Item::of(kind, object);
             ((item.namespace.clone(), item.name.clone()), item)
         };
 
@@ -131,7 +125,7 @@ impl App {
                 Ok(Event::InitApply(object)) => listed.extend([entry(&object)]),
                 Ok(Event::InitDone) => {
                     let items = std::mem::take(&mut listed);
-                    self.edit(index, |cache| {
+                    self.edit(kind, |cache| {
                         *cache = KindCache {
                             items,
                             state: Some(Ok(())),
@@ -140,10 +134,10 @@ impl App {
                     });
                 }
                 Ok(Event::Apply(object)) => {
-                    self.edit(index, |cache| cache.items.extend([entry(&object)]))
+                    self.edit(kind, |cache| cache.items.extend([entry(&object)]))
                 }
                 Ok(Event::Delete(object)) => {
-                    self.edit(index, |cache| drop(cache.items.remove(&entry(&object).0)))
+                    self.edit(kind, |cache| drop(cache.items.remove(&entry(&object).0)))
                 }
                 Err(
                     watcher::Error::InitialListFailed(error)
@@ -158,8 +152,8 @@ impl App {
         Failure::unanswered("the watch has ended")
     }
 
-    fn edit(&self, index: usize, edit: impl FnOnce(&mut KindCache)) {
-        edit(&mut self.model.caches.write().0[index]);
+    fn edit(&self, kind: Kind, edit: impl FnOnce(&mut KindCache)) {
+        edit(&mut self.model.caches.write().0[kind as usize]);
         self.changed.send_replace(());
     }
 }

@@ -29,18 +29,50 @@ use super::feeds::Loaded;
 use super::target::{PODS, Target};
 use super::{App, guard};
 
-const SECTIONS: [(&str, &str); 5] = [
-    ("Cluster", "/"),
-    ("Workloads", "/workloads"),
-    ("Kinds", "/kinds"),
-    ("History", "/history"),
-    ("Failover", "/failover"),
-];
+/// An entry of the navigation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Section {
+    Cluster,
+    Workloads,
+    Kinds,
+    History,
+    Failover,
+}
+
+impl Section {
+    const ALL: [Self; 5] = [
+        Self::Cluster,
+        Self::Workloads,
+        Self::Kinds,
+        Self::History,
+        Self::Failover,
+    ];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Cluster => "Cluster",
+            Self::Workloads => "Workloads",
+            Self::Kinds => "Kinds",
+            Self::History => "History",
+            Self::Failover => "Failover",
+        }
+    }
+
+    fn path(self) -> &'static str {
+        match self {
+            Self::Cluster => "/",
+            Self::Workloads => "/workloads",
+            Self::Kinds => "/kinds",
+            Self::History => "/history",
+            Self::Failover => "/failover",
+        }
+    }
+}
 
 pub(super) struct Page {
     pub status: StatusCode,
     /// The page's entry in the navigation.
-    section: &'static str,
+    section: Option<Section>,
     title: String,
     pub content: Markup,
     /// Whether it follows the cluster.
@@ -74,6 +106,26 @@ impl Parameters {
             .iter()
             .find(|(given, _)| given == name)
             .map_or("", |(_, value)| value)
+    }
+}
+
+/// The parameters of a page that lists objects. An absent one is empty.
+struct Listing<'a> {
+    namespace: &'a str,
+    search: &'a str,
+    sort: &'a str,
+    /// The number of the page, from 1. It may lie beyond the last page.
+    page: usize,
+}
+
+impl<'a> Listing<'a> {
+    fn of(given: &'a Parameters) -> Self {
+        Self {
+            namespace: given.get("namespace"),
+            search: given.get("q"),
+            sort: given.get("sort"),
+            page: given.get("page").parse().unwrap_or(1).max(1),
+        }
     }
 }
 
@@ -123,20 +175,23 @@ pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
         &*segments.iter().map(AsRef::as_ref).collect::<Vec<_>>(),
         &app.drill,
     ) {
-        ([""], _) => ("Cluster", cluster::page(&screen)),
-        (["workloads"], _) => ("Workloads", workloads::page(&screen)),
+        ([""], _) => (Section::Cluster, cluster::page(&screen)),
+        (["workloads"], _) => (Section::Workloads, workloads::page(&screen)),
         (["pods", namespace, name], _) => (
-            "Workloads",
+            Section::Workloads,
             object::page(&screen, &Target::new(PODS, namespace, name)),
         ),
-        (["object"], _) => ("Kinds", object::page(&screen, &screen.given.target())),
-        (["kinds"], _) => ("Kinds", kinds::page(&screen)),
-        (["history"], _) => ("History", history::page(&screen)),
-        (["failover"], Some(drill)) => ("Failover", failover::page(&screen, drill)),
+        (["object"], _) => (
+            Section::Kinds,
+            object::page(&screen, &screen.given.target()),
+        ),
+        (["kinds"], _) => (Section::Kinds, kinds::page(&screen)),
+        (["history"], _) => (Section::History, history::page(&screen)),
+        (["failover"], Some(drill)) => (Section::Failover, failover::page(&screen, drill)),
         _ => {
             return Page::fixed(
                 StatusCode::NOT_FOUND,
-                "",
+                None,
                 "Not found",
                 &empty("There is no such page."),
             );
@@ -146,11 +201,16 @@ pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
     let name = segments
         .get(2)
         .map_or(screen.given.get("name"), AsRef::as_ref);
-    let title = if name.is_empty() { section } else { name }.to_owned();
+    let title = if name.is_empty() {
+        section.name()
+    } else {
+        name
+    }
+    .to_owned();
     let content = html! { (outage(app)) (content) };
     Page {
         status: StatusCode::OK,
-        section,
+        section: Some(section),
         title,
         content,
         is_live: true,
@@ -181,7 +241,7 @@ impl Page {
             html! { p.notice.bad { (why.message) } p { a.button href=(back) { "Back" } } };
         Self::fixed(
             status.unwrap_or(StatusCode::BAD_GATEWAY),
-            "",
+            None,
             title,
             &content,
         )
@@ -196,7 +256,7 @@ impl Page {
         Self::refusal(title, why, back)
     }
 
-    fn fixed(status: StatusCode, section: &'static str, title: &str, content: &Markup) -> Self {
+    fn fixed(status: StatusCode, section: Option<Section>, title: &str, content: &Markup) -> Self {
         let content = html! { h1 { (title) } (content) };
         Self {
             status,
@@ -214,15 +274,16 @@ pub(super) fn respond(app: &App, page: &Page) -> Response {
 }
 
 fn document(app: &App, page: &Page) -> Markup {
-    let sections = SECTIONS
-        .iter()
-        .filter(|(name, _)| *name != "Failover" || app.drill.is_some());
+    let sections = Section::ALL
+        .into_iter()
+        .filter(|section| *section != Section::Failover || app.drill.is_some());
     frame(
         &page.title,
         &html! {
             nav aria-label="Pages" {
-                @for (name, path) in sections {
-                    a href=(path) aria-current=[(*name == page.section).then_some("page")] { (name) }
+                @for section in sections {
+                    @let current = (Some(section) == page.section).then_some("page");
+                    a href=(section.path()) aria-current=[current] { (section.name()) }
                 }
             }
             span #cluster .quiet title="The cluster that this view shows and changes" { (app.cluster) }

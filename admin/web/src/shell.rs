@@ -32,16 +32,27 @@ const FRAME: Duration = Duration::from_millis(25);
 
 type Exec = WebSocketStream<TokioIo<Upgraded>>;
 
-/// Tells the page at last why it has ended.
-pub(super) async fn serve(
-    client: Client,
-    mut page: WebSocket,
-    [namespace, pod, uid, container]: [String; 4],
-) {
+/// The container in which a shell runs.
+pub(super) struct Container {
+    pub namespace: String,
+    pub pod: String,
+    /// The uid of the pod. If it is empty, any pod of that name will do.
+    pub uid: String,
+    pub name: String,
+}
+
+/// Runs a shell for the page, and finally tells the page why the shell has ended.
+pub(super) async fn serve(client: Client, mut page: WebSocket, container: Container) {
+    let Container {
+        namespace,
+        pod,
+        uid,
+        name,
+    } = container;
     let path = api::object_path("v1/pods", &namespace, &pod) + "/exec";
     let command = [("command", "sh"), ("command", "-c"), ("command", SCRIPT)];
     let options = [
-        ("container", &*container),
+        ("container", &*name),
         ("stdin", "true"),
         ("stdout", "true"),
         ("tty", "true"),

@@ -6,11 +6,11 @@ use std::time::Duration;
 use kontiki_admin::diagnosis::Name;
 use kontiki_admin::text::size;
 use maud::{Markup, html};
-use serde_json::Value;
 
 use super::parts::{badge, bar, class, cores, empty, failure, link, memory, search_link, table};
 use super::{Screen, findings};
-use crate::item::{Health, Item, amounts, list, text};
+use crate::answers::{NodeMetricsList, Overview, Severity};
+use crate::item::{Amounts, Health, Item, Kind};
 use crate::model::Caches;
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,8 +41,8 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
     }
 }
 
-fn attention(screen: &Screen<'_>, caches: &Caches, status: &Value) -> Markup {
-    let reported = list(status, "/report/problems");
+fn attention(screen: &Screen<'_>, caches: &Caches, status: &Overview) -> Markup {
+    let reported = status.report.as_ref().map_or(&[][..], |it| &it.problems);
     let namespace = if caches.pods().is_narrowed {
         &*screen.app.namespace
     } else {
@@ -56,11 +56,11 @@ fn attention(screen: &Screen<'_>, caches: &Caches, status: &Value) -> Markup {
     // the failure of its ReplicaSet.
     let workloads = caches
         .workloads()
-        .filter(|item| item.kind != "ReplicaSet" || item.owner.is_none());
+        .filter(|item| item.kind != Kind::ReplicaSet || item.owner.is_none());
     let is_unexplained = |item: &&Item| {
         found.is_empty()
             && diagnosis
-                .about(&Name::new(item.kind, &item.namespace, &item.name))
+                .about(&Name::new(item.kind.name(), &item.namespace, &item.name))
                 .next()
                 .is_none()
     };
@@ -82,13 +82,17 @@ fn attention(screen: &Screen<'_>, caches: &Caches, status: &Value) -> Markup {
         @if !reported.is_empty() || !bad.is_empty() || !found.is_empty() {
             ul.problems {
                 @for problem in reported { li {
-                    (badge(if problem["severity"] == "critical" { Health::Bad } else { Health::Busy }, "Servers"))
-                    strong { (text(problem, "/message")) }
-                    span.quiet { "Fix: " (text(problem, "/remedy")) }
+                    @let health = match problem.severity {
+                        Severity::Critical => Health::Bad,
+                        Severity::Other => Health::Busy,
+                    };
+                    (badge(health, "Servers"))
+                    strong { (problem.message) }
+                    span.quiet { "Fix: " (problem.remedy) }
                 } }
                 @for item in bad.iter().take(PROBLEMS_MAX) { li {
                     (badge(item.health, &item.status))
-                    a href=(link(item)) { (Name::new(item.kind, &item.namespace, &item.name)) }
+                    a href=(link(item)) { (Name::new(item.kind.name(), &item.namespace, &item.name)) }
                     span.quiet { (item.message) }
                 } }
                 @for finding in found.iter().take(FINDINGS_MAX) { (findings::line(finding)) }
@@ -101,13 +105,13 @@ fn attention(screen: &Screen<'_>, caches: &Caches, status: &Value) -> Markup {
         } @else if matches!(caches.pods().state, Some(Ok(()))) {
             p.notice.good {
                 strong { "Nothing needs attention" }
-                @if !status["report"].is_object() || !diagnosis.unread.is_empty() { " in what this page can see" } "."
+                @if status.report.is_none() || !diagnosis.unread.is_empty() { " in what this page can see" } "."
             }
         }
     }
 }
 
-fn figures(caches: &Caches, status: &Value) -> Markup {
+fn figures(caches: &Caches, status: &Overview) -> Markup {
     let count = |items: &mut dyn Iterator<Item = &Item>, is_ready: fn(&Item) -> bool| {
         let (ready, all) = items.fold((0, 0), |(ready, all), item| {
             (ready + usize::from(is_ready(item)), all + 1)
@@ -116,24 +120,16 @@ fn figures(caches: &Caches, status: &Value) -> Markup {
     };
     let known = |is_known: bool, text: String| if is_known { text } else { "–".to_owned() };
 
-    let report = &status["report"];
+    let servers_up = status.report.as_ref().map_or("–".to_owned(), |report| {
+        format!("{} of {}", report.voters_up, report.voters)
+    });
     let nodes = caches.nodes();
     let pods = caches.pods();
     let running = &mut pods.items.values().filter(|pod| pod.health != Health::Done);
-    let milliseconds = |field: &str| {
-        status[field]
-            .as_f64()
-            .map_or("–".to_owned(), |ms| format!("{ms:.1} ms"))
-    };
+    let milliseconds = |ms: Option<f64>| ms.map_or("–".to_owned(), |ms| format!("{ms:.1} ms"));
 
     let tiles = [
-        (
-            "Servers up",
-            known(
-                report.is_object(),
-                format!("{} of {}", report["votersUp"], report["voters"]),
-            ),
-        ),
+        ("Servers up", servers_up),
         (
             "Nodes ready",
             known(
@@ -148,30 +144,27 @@ fn figures(caches: &Caches, status: &Value) -> Markup {
                 count(running, |pod| pod.health == Health::Good),
             ),
         ),
-        ("Write latency", milliseconds("writeMs")),
-        ("Write to watch", milliseconds("watchMs")),
+        ("Write latency", milliseconds(status.write_ms)),
+        ("Write to watch", milliseconds(status.watch_ms)),
     ];
     html! { @for (label, value) in tiles { div { span.quiet { (label) } strong { (value) } } } }
 }
 
-fn servers(status: &Value) -> Markup {
-    if let Some(why) = status["error"].as_str() {
+fn servers(status: &Overview) -> Markup {
+    if let Some(why) = &status.error {
         return empty(why);
     }
 
-    let number = |value: &Value| {
-        value
-            .as_u64()
-            .map_or("–".to_owned(), |number| number.to_string())
-    };
-    let rows = html! { @for member in list(status, "/report/members") { tr {
-        th scope="row" { (text(member, "/name")) }
-        td { (role(text(member, "/state"))) }
-        td { (number(&member["term"])) }
-        td { (number(&member["lag"])) }
-        td { (member["databaseBytes"].as_u64().map_or("–".to_owned(), size)) }
-        td { (text(member, "/release")) }
-        td.quiet { (text(member, "/peerUrls/0")) }
+    let number = |number: Option<u64>| number.map_or("–".to_owned(), |it| it.to_string());
+    let members = status.report.iter().flat_map(|report| &report.members);
+    let rows = html! { @for member in members { tr {
+        th scope="row" { (member.name) }
+        td { (role(&member.state)) }
+        td { (number(member.term)) }
+        td { (number(member.lag)) }
+        td { (member.database_bytes.map_or("–".to_owned(), size)) }
+        td { (member.release.as_deref().unwrap_or_default()) }
+        td.quiet { (member.peer_urls.first().map_or("", String::as_str)) }
     } } };
     table(
         "Servers",
@@ -192,7 +185,7 @@ fn role(state: &str) -> Markup {
     badge(health, state)
 }
 
-fn nodes(screen: &Screen<'_>, caches: &Caches, usage: &Value) -> Markup {
+fn nodes(screen: &Screen<'_>, caches: &Caches, usage: &NodeMetricsList) -> Markup {
     let mut nodes: Vec<_> = caches.nodes().items.values().collect();
     match &caches.nodes().state {
         None => return screen.loading(),
@@ -203,9 +196,11 @@ fn nodes(screen: &Screen<'_>, caches: &Caches, usage: &Value) -> Markup {
         Some(_) => nodes.sort_by_key(|node| node.health),
     }
 
-    let used: HashMap<&str, _> = list(usage, "/items")
+    let used: HashMap<&str, _> = usage
+        .items
         .iter()
-        .map(|one| (text(one, "/metadata/name"), amounts(&one["usage"])))
+        .flatten()
+        .map(|one| (one.metadata.name.as_str(), Amounts::of(&one.usage)))
         .collect();
     let mut pods: HashMap<&str, Vec<&Item>> = HashMap::new();
     for pod in caches.pods().items.values() {
@@ -220,7 +215,7 @@ fn nodes(screen: &Screen<'_>, caches: &Caches, usage: &Value) -> Markup {
     }
 }
 
-fn node(node: &Item, used: Option<(i64, i64)>, mut pods: Vec<&Item>) -> Markup {
+fn node(node: &Item, used: Option<Amounts>, mut pods: Vec<&Item>) -> Markup {
     pods.sort_by_key(|pod| pod.health);
     let gauge = |label: &str, used: Option<i64>, whole: i64, shown: fn(i64) -> String| {
         let part = used.unwrap_or(0);
@@ -238,8 +233,8 @@ fn node(node: &Item, used: Option<(i64, i64)>, mut pods: Vec<&Item>) -> Markup {
                 (pods.len()) @if pods.len() == 1 { " pod" } @else { " pods" }
             }
         }
-        (gauge("CPU", used.map(|used| used.0), node.cpu_millis, cores))
-        (gauge("Memory", used.map(|used| used.1), node.memory_bytes, memory))
+        (gauge("CPU", used.map(|used| used.cpu_millis), node.allocatable.cpu_millis, cores))
+        (gauge("Memory", used.map(|used| used.memory_bytes), node.allocatable.memory_bytes, memory))
         div.dots { @for pod in pods.iter().take(PODS_PER_NODE_MAX) {
             // The link above is the keyboard's way to them.
             a class=(class(pod.health)) href=(link(pod)) tabindex="-1"

@@ -6,8 +6,8 @@ use kontiki_admin::plan::{pods, summary};
 use kontiki_control::plan::Plan;
 use maud::{Markup, html};
 
-use super::Page;
 use super::parts::{diff, empty};
+use super::{Page, Section};
 use crate::actions::Draft;
 use crate::target::Target;
 
@@ -24,7 +24,7 @@ pub(crate) fn editor(target: &Target, draft: &Draft, failure: Option<&Failure>) 
     };
     Page::fixed(
         StatusCode::OK,
-        "Kinds",
+        Some(Section::Kinds),
         &format!("Edit {}", target.name),
         &form(target, draft, &fields),
     )
@@ -57,7 +57,7 @@ pub(crate) fn plan(target: &Target, draft: &Draft, plan: &Plan, planned: &str) -
     };
     Page::fixed(
         StatusCode::OK,
-        "Kinds",
+        Some(Section::Kinds),
         &format!("Plan for {}", target.name),
         &form(target, draft, &fields),
     )

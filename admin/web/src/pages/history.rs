@@ -14,7 +14,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::parts::{badge, diff, empty, select};
-use super::{Page, Parameters, Screen};
+use super::{Page, Parameters, Screen, Section};
 use crate::item::Health;
 
 const CHANGES_MAX: usize = 200;
@@ -241,7 +241,7 @@ pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) 
     } };
     Page::fixed(
         StatusCode::OK,
-        "History",
+        Some(Section::History),
         &format!("Undo {}", title(&undo.kind, &undo.subject)),
         &content,
     )
@@ -274,7 +274,7 @@ pub(crate) fn recovery_page(subject: &Subject, recovery: &Recovery) -> Page {
     };
     Page::fixed(
         StatusCode::OK,
-        "History",
+        Some(Section::History),
         &format!("Undo the deletion of {}", subject.name),
         &content,
     )
@@ -293,7 +293,7 @@ pub(crate) fn incomplete_page(
     };
     Page::fixed(
         StatusCode::CONFLICT,
-        "History",
+        Some(Section::History),
         &format!("Left to restore: {remaining}"),
         &content,
     )

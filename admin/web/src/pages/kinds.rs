@@ -2,12 +2,13 @@
 
 use kontiki_admin::api;
 use maud::{Markup, html};
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::discovery::{self, Kind};
 use super::parts::{empty, pager, select, table_under};
-use super::{Screen, history, order};
-use crate::item::{list, text};
+use super::{Listing, Screen, history, order};
+use crate::answers::Table;
 
 const TABLE: &str = "application/json;g=meta.k8s.io;v=v1;as=Table";
 const ROWS_PER_PAGE: usize = 50;
@@ -20,7 +21,8 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
 
 fn chosen(screen: &Screen<'_>, kinds: &[Kind]) -> Markup {
     let id = screen.given.get("kind");
-    let namespace = screen.given.get("namespace");
+    let listing = Listing::of(&screen.given);
+    let namespace = listing.namespace;
     let id = if id.is_empty() { "v1/services" } else { id };
     let options: Vec<_> = kinds
         .iter()
@@ -31,35 +33,30 @@ fn chosen(screen: &Screen<'_>, kinds: &[Kind]) -> Markup {
     html! {
         form #filter role="search" {
             (select("kind", "Kind", id, &options))
-            input type="search" name="q" value=(screen.given.get("q")) placeholder="Search"
+            input type="search" name="q" value=(listing.search) placeholder="Search"
                 aria-label="Search" aria-keyshortcuts="/";
             input name="namespace" value=(namespace) placeholder="All namespaces" aria-label="Namespace";
-            input type="hidden" name="sort" value=(screen.given.get("sort"));
+            input type="hidden" name="sort" value=(listing.sort);
         }
         section #objects aria-label="Objects" { @match kinds.iter().find(|kind| kind.id == id) {
             None => (empty("The cluster has no such kind.")),
             Some(kind) => {
                 @let path = api::collection_path(&kind.id, if kind.is_namespaced { namespace } else { "" });
-                @let listed = screen.app.listed(&path, "", limit(screen), TABLE);
-                (screen.show(listed, |listed| rows(screen, kind, listed)))
+                @let listed = screen.app.listed(&path, "", limit(&listing), TABLE);
+                (screen.show(listed, |listed| rows(&listing, kind, listed)))
             }
         } }
     }
 }
 
-fn page_number(screen: &Screen<'_>) -> usize {
-    screen
-        .given
-        .get("page")
-        .parse()
-        .unwrap_or(1)
-        .clamp(1, ROWS_MAX / ROWS_PER_PAGE)
+fn page_number(listing: &Listing<'_>) -> usize {
+    listing.page.min(ROWS_MAX / ROWS_PER_PAGE)
 }
 
 /// A page lists those before it too, because a continue token would pin it to an old revision.
-fn limit(screen: &Screen<'_>) -> usize {
-    if screen.given.get("q").is_empty() && screen.given.get("sort").is_empty() {
-        page_number(screen) * ROWS_PER_PAGE
+fn limit(listing: &Listing<'_>) -> usize {
+    if listing.search.is_empty() && listing.sort.is_empty() {
+        page_number(listing) * ROWS_PER_PAGE
     } else {
         ROWS_MAX
     }
@@ -73,24 +70,27 @@ struct Row<'a> {
 }
 
 /// The headings, and the rows with the same columns.
-fn read<'a>(kind: &Kind, listed: &'a Value) -> (Vec<&'a str>, Vec<Row<'a>>) {
-    let columns = list(listed, "/columnDefinitions").iter().enumerate();
-    let columns = columns
-        .filter(|(_, column)| column["priority"].as_i64().unwrap_or(0) == 0)
-        .collect::<Vec<_>>();
-    let heads = columns.iter().map(|(_, column)| text(column, "/name"));
+fn read<'a>(kind: &Kind, table: &'a Table) -> (Vec<&'a str>, Vec<Row<'a>>) {
+    let columns = table.column_definitions.iter().flatten().enumerate();
+    let columns: Vec<_> = columns.filter(|(_, column)| column.priority == 0).collect();
+    let heads = columns.iter().map(|(_, column)| column.name.as_str());
 
-    let rows = list(listed, "/rows").iter().map(|row| {
-        let [namespace, name] =
-            ["/namespace", "/name"].map(|field| text(&row["object"]["metadata"], field));
-        let own = columns.iter().map(|(at, _)| shown(&row["cells"][at]));
+    let rows = table.rows.iter().flatten().map(|row| {
+        let names = row.object.as_ref().map(|object| &object.metadata);
+        let namespace = names.map_or("", |names| &names.namespace);
+        let name = names.map_or("", |names| &names.name);
+
+        let all = row.cells.as_deref().unwrap_or_default();
+        let own = columns
+            .iter()
+            .map(|(at, _)| all.get(*at).map(shown).unwrap_or_default());
         let cells = kind
             .is_namespaced
             .then(|| namespace.to_owned())
             .into_iter()
             .chain(own);
         // A search also finds what only `-o wide` shows, such as a pod's node.
-        let wide = list(row, "/cells").iter().map(shown);
+        let wide = all.iter().map(shown);
         Row {
             namespace,
             name,
@@ -115,10 +115,11 @@ fn shown(cell: &Value) -> String {
     }
 }
 
-fn rows(screen: &Screen<'_>, kind: &Kind, listed: &Value) -> Markup {
-    let (heads, mut found) = read(kind, listed);
-    let query = screen.given.get("q").to_lowercase();
-    let sort = screen.given.get("sort");
+fn rows(listing: &Listing<'_>, kind: &Kind, listed: &Value) -> Markup {
+    let table = Table::deserialize(listed).unwrap_or_default();
+    let (heads, mut found) = read(kind, &table);
+    let query = listing.search.to_lowercase();
+    let sort = listing.sort;
     found.retain(|row| {
         row.cells
             .iter()
@@ -135,24 +136,29 @@ fn rows(screen: &Screen<'_>, kind: &Kind, listed: &Value) -> Markup {
         }
     }
 
-    let is_cut = !text(listed, "/metadata/continue").is_empty();
-    let unlisted = listed["metadata"]["remainingItemCount"]
-        .as_u64()
-        .map_or(is_cut.into(), |count| count as usize);
+    let is_cut = table
+        .metadata
+        .continue_
+        .as_ref()
+        .is_some_and(|token| !token.is_empty());
+    let unlisted = table
+        .metadata
+        .remaining_item_count
+        .and_then(|count| usize::try_from(count).ok())
+        .unwrap_or(is_cut.into());
     let count = found
         .len()
         .saturating_add(if query.is_empty() { unlisted } else { 0 });
     let last = count.min(ROWS_MAX).div_ceil(ROWS_PER_PAGE).max(1);
-    let number = page_number(screen).min(last);
+    let number = page_number(listing).min(last);
 
     let link = |sort: &str, page: &str| {
-        let [namespace, query] = ["namespace", "q"].map(|name| (name, screen.given.get(name)));
         api::with_query(
             "/kinds",
             &[
                 ("kind", &kind.id),
-                namespace,
-                query,
+                ("namespace", listing.namespace),
+                ("q", listing.search),
                 ("sort", sort),
                 ("page", page),
             ],
@@ -162,7 +168,7 @@ fn rows(screen: &Screen<'_>, kind: &Kind, listed: &Value) -> Markup {
     let head = html! {
         @for name in &heads {
             @let direction = (*name == column).then_some(if is_descending { "descending" } else { "ascending" });
-            @let sign = if direction == Some("ascending") { "-" } else { "" };
+            @let sign = if *name == column && !is_descending { "-" } else { "" };
             th scope="col" aria-sort=[direction] { a href=(link(&format!("{sign}{name}"), "")) { (name) } }
         }
         th scope="col" { "Past" }
@@ -178,7 +184,7 @@ fn rows(screen: &Screen<'_>, kind: &Kind, listed: &Value) -> Markup {
             (table_under(&kind.resource, &head, &body))
         }
         (pager(number, last, |page| link(sort, page)))
-        @if is_cut && limit(screen) == ROWS_MAX {
+        @if is_cut && limit(listing) == ROWS_MAX {
             p.quiet { "Only the first " (ROWS_MAX) " are searched, sorted and shown. Choose a namespace for others." }
         }
     }

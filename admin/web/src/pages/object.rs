@@ -19,7 +19,7 @@ use super::discovery::{self, Kind};
 use super::parts::{badge, empty, search_link, table};
 use super::{Screen, findings, history, pod};
 use crate::feeds::{Loaded, after};
-use crate::item::{Health, list};
+use crate::item::{Health, items};
 use crate::target::{PODS, Target};
 
 const JSON: &str = "application/json";
@@ -77,7 +77,7 @@ pub(super) fn page(screen: &Screen<'_>, target: &Target) -> Markup {
 }
 
 fn find<'a>(listed: &'a Value, target: &Target) -> Option<&'a Value> {
-    list(listed, "/items")
+    items(listed)
         .iter()
         .find(|one| typed::metadata(one).name() == target.name)
 }
@@ -242,7 +242,7 @@ fn events(screen: &Screen<'_>, target: &Target, kind: &Kind, hidden: Loaded<Valu
         return screen.loading();
     };
     screen.show(listed, |listed| {
-        let mut events: Vec<_> = list(listed, "/items").iter().map(core_v1::Event::of).collect();
+        let mut events: Vec<_> = items(listed).iter().map(core_v1::Event::of).collect();
         events.sort_by_key(time);
         let rows = html! { @for event in events.iter().rev() { tr {
             td.quiet { (time(event).map(|time| screen.age(time)).unwrap_or_default()) }

@@ -58,7 +58,7 @@ pub(super) fn search_link(namespace: &str, words: &str) -> String {
 }
 
 pub(super) fn link(item: &Item) -> String {
-    Target::of(&Name::new(item.kind, &item.namespace, &item.name)).link()
+    Target::of(&Name::new(item.kind.name(), &item.namespace, &item.name)).link()
 }
 
 /// A choice among `options`, each a value and its label. The chosen value is offered even if it is

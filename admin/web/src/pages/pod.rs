@@ -14,8 +14,9 @@ use serde_json::Value;
 
 use super::Screen;
 use super::parts::{badge, cores, memory, select, table};
+use crate::answers::PodMetrics;
 use crate::feeds::after;
-use crate::item::{Health, Item, amounts, list};
+use crate::item::{Amounts, Health, Item, Kind};
 use crate::target::Target;
 
 const USAGE_INTERVAL: Duration = Duration::from_secs(2);
@@ -28,7 +29,7 @@ const RUNS: [(&str, &str); 2] = [("", "This run"), ("true", "Before the last res
 
 fn item(pod: &Value) -> Item {
     serde_json::from_value(pod.clone())
-        .map(|object| Item::of("Pod", &object))
+        .map(|object| Item::of(Kind::Pod, &object))
         .unwrap_or_default()
 }
 
@@ -118,7 +119,7 @@ fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
     let status = core_v1::Pod::of(pod).status();
     let is_running = status.phase() == "Running";
     let usage = is_running
-        .then(|| screen.app.polled(&path, USAGE_INTERVAL))
+        .then(|| screen.app.polled::<PodMetrics>(&path, USAGE_INTERVAL))
         .flatten()
         .and_then(Result::ok)
         .unwrap_or_default();
@@ -129,23 +130,23 @@ fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
         status.ephemeral_container_statuses(),
     ];
     let rows = html! { @for spec in specs(pod) {
-        @let is_it = |one: &&Value| one["name"] == spec.name();
         @let status = statuses.into_iter().flatten().find(|one| one.name() == spec.name());
         @let status = status.unwrap_or(core_v1::ContainerStatus::of(&Value::Null));
-        @let used = list(&usage, "/containers").iter().find(is_it).map(|one| amounts(&one["usage"]));
-        @let limit = amounts(spec.resources().limits().json());
+        @let used = usage.containers.iter().flatten().find(|one| one.name == spec.name());
+        @let used = used.map(|one| Amounts::of(&one.usage));
+        @let limit = Amounts::of(spec.resources().limits().json());
         tr {
             th scope="row" { (spec.name()) }
             td { (state(status)) }
             td { (status.restart_count()) (last_end(screen, status)) }
             td {
-                (used.map_or("–".to_owned(), |used| cores(used.0))) @if limit.0 > 0 {
-                    span.quiet { " of " (cores(limit.0)) }
+                (used.map_or("–".to_owned(), |used| cores(used.cpu_millis))) @if limit.cpu_millis > 0 {
+                    span.quiet { " of " (cores(limit.cpu_millis)) }
                 }
             }
             td {
-                (used.map_or("–".to_owned(), |used| memory(used.1))) @if limit.1 > 0 {
-                    span.quiet { " of " (memory(limit.1)) }
+                (used.map_or("–".to_owned(), |used| memory(used.memory_bytes))) @if limit.memory_bytes > 0 {
+                    span.quiet { " of " (memory(limit.memory_bytes)) }
                 }
             }
             td.quiet { (spec.image()) }

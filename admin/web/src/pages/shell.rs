@@ -4,7 +4,7 @@ use http::StatusCode;
 use kontiki_admin::api;
 use maud::html;
 
-use super::{Page, Parameters};
+use super::{Page, Parameters, Section};
 use crate::target::{PODS, Target};
 
 pub(crate) fn page(given: &Parameters) -> Page {
@@ -27,7 +27,7 @@ pub(crate) fn page(given: &Parameters) -> Page {
     };
     Page::fixed(
         StatusCode::OK,
-        "Workloads",
+        Some(Section::Workloads),
         &format!("Shell in {}/{}", namespace.1, pod.1),
         &content,
     )

@@ -8,8 +8,8 @@ use kontiki_control::history::Subject;
 use maud::{Markup, html};
 
 use super::parts::{badge, bar, empty, failure, link, pager, search_link, select};
-use super::{Screen, history};
-use crate::item::{Health, Item};
+use super::{Listing, Screen, history};
+use crate::item::{Health, Item, Kind};
 
 const TREES_PER_PAGE: usize = 25;
 /// Of all trees on a page together, and at least so many of each owner. The worst come first.
@@ -22,6 +22,26 @@ const ORDERS: [(&str, &str); 4] = [
     ("restarts", "Most restarts"),
 ];
 
+/// One of the [`ORDERS`].
+#[derive(Clone, Copy)]
+enum Order {
+    Worst,
+    Name,
+    Newest,
+    Restarts,
+}
+
+impl Order {
+    fn of(parameter: &str) -> Self {
+        match parameter {
+            "name" => Self::Name,
+            "age" => Self::Newest,
+            "restarts" => Self::Restarts,
+            _ => Self::Worst,
+        }
+    }
+}
+
 struct Forest<'a> {
     screen: &'a Screen<'a>,
     /// The children, by the uid of their owner.
@@ -33,8 +53,12 @@ struct Forest<'a> {
 
 pub(super) fn page(screen: &Screen<'_>) -> Markup {
     let caches = screen.app.caches();
-    let namespace = screen.given.get("namespace");
-    let query = screen.given.get("q");
+    let Listing {
+        namespace,
+        search: query,
+        sort,
+        page,
+    } = Listing::of(&screen.given);
     let all = || caches.workloads().chain(caches.pods().items.values());
     let owners: HashMap<&str, u8> = caches
         .workloads()
@@ -61,11 +85,11 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
     }
 
     roots.retain(|root| forest.has_match(root));
-    let order = screen.given.get("sort");
+    let order = Order::of(sort);
     roots.sort_by_cached_key(|root| (forest.rank(root, order), &root.namespace, &root.name));
 
     let last = roots.len().div_ceil(TREES_PER_PAGE).max(1);
-    let number = screen.given.get("page").parse().unwrap_or(1).clamp(1, last);
+    let number = page.min(last);
     let shown = roots
         .chunks(TREES_PER_PAGE)
         .nth(number - 1)
@@ -85,7 +109,7 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
             &[
                 ("namespace", namespace),
                 ("q", query),
-                ("sort", order),
+                ("sort", sort),
                 ("page", page),
             ],
         )
@@ -97,7 +121,7 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
             input type="search" name="q" value=(query) placeholder="Name, image, node or status"
                 aria-label="Search" aria-keyshortcuts="/";
             (select("namespace", "Namespace", namespace, &namespaces))
-            (select("sort", "Order", order, &ORDERS))
+            (select("sort", "Order", sort, &ORDERS))
         }
         @if caches.pods().is_narrowed {
             p #narrowed .notice.done { "Your kubeconfig shows only the namespace " (screen.app.namespace) "." }
@@ -118,9 +142,9 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
 /// Owner references can form chains and cycles; a tree goes only down these levels.
 fn level(item: &Item) -> u8 {
     match item.kind {
-        "Pod" => 2,
-        "ReplicaSet" | "Job" => 1,
-        _ => 0,
+        Kind::Pod => 2,
+        Kind::ReplicaSet | Kind::Job => 1,
+        Kind::Node | Kind::Deployment | Kind::StatefulSet | Kind::DaemonSet | Kind::CronJob => 0,
     }
 }
 
@@ -131,7 +155,7 @@ impl Forest<'_> {
 
     fn matches(&self, item: &Item) -> bool {
         let fields = [
-            item.kind,
+            item.kind.name(),
             &item.namespace,
             &item.name,
             &item.images,
@@ -158,33 +182,33 @@ impl Forest<'_> {
         below.fold(item.restarts, i64::saturating_add)
     }
 
-    /// The lowest comes first in one of the [`ORDERS`].
-    fn rank(&self, root: &Item, order: &str) -> i64 {
+    /// The tree with the lowest rank comes first.
+    fn rank(&self, root: &Item, order: Order) -> i64 {
         match order {
-            "name" => 0,
-            "age" => -root.created.as_second(),
-            "restarts" => -self.restarts(root),
-            _ => i64::from(!self.has_trouble(root)),
+            Order::Worst => i64::from(!self.has_trouble(root)),
+            Order::Name => 0,
+            Order::Newest => -root.created.as_second(),
+            Order::Restarts => -self.restarts(root),
         }
     }
 
     fn root(&self, root: &Item) -> Markup {
         let subject = Subject {
-            resource: root.kind.to_lowercase(),
+            resource: root.kind.name().to_lowercase(),
             namespace: root.namespace.clone(),
             name: root.name.clone(),
         };
         html! {
             div.row {
-                span.kind { (root.kind) }
+                span.kind { (root.kind.name()) }
                 h2 {
                     span.quiet { (root.namespace) "/" }
                     a href=(link(root)) { (root.name) }
                 }
                 (badge(root.health, &root.status))
-                @if root.kind == "Pod" {
+                @if root.kind == Kind::Pod {
                     span.quiet { (root.node) }
-                } @else if root.kind != "CronJob" {
+                } @else if root.kind != Kind::CronJob {
                     (progress(root))
                 }
                 a.end href=(history::link(&subject)) { "History" }
@@ -197,7 +221,7 @@ impl Forest<'_> {
     /// Below a match, everything is shown.
     fn branches(&self, owner: &Item, is_matched: bool) -> Markup {
         let is_retired = |child: &Item| {
-            child.kind == "ReplicaSet" && child.wanted == 0 && self.below(child).is_empty()
+            child.kind == Kind::ReplicaSet && child.wanted == 0 && self.below(child).is_empty()
         };
         let mut children: Vec<_> = self
             .below(owner)
@@ -209,13 +233,13 @@ impl Forest<'_> {
         html! { @if !children.is_empty() { ul {
             @for child in children.iter().take(self.children_max) { li id=(child.uid) {
                 div.row {
-                    @if child.kind == "Pod" {
+                    @if child.kind == Kind::Pod {
                         a href=(link(child)) { (child.name) }
                         (badge(child.health, &child.status))
                         span.quiet { (child.node) }
                         @if child.restarts > 0 { span.quiet { "restarts: " (child.restarts) } }
                     } @else {
-                        span.kind { (child.kind) } a href=(link(child)) { (child.name) }
+                        span.kind { (child.kind.name()) } a href=(link(child)) { (child.name) }
                         (progress(child)) span.quiet { (child.images) }
                     }
                     span.quiet.end { (self.screen.age(child.created)) }
