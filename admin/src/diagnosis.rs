@@ -7,6 +7,7 @@
 mod claims;
 mod culprit;
 mod deletions;
+mod kind;
 mod lost_volumes;
 mod network;
 mod pods;

@@ -5,6 +5,7 @@ use kontiki_schema::typed::{core_v1, storage_v1};
 use serde_json::Value;
 
 use super::culprit::Suspect;
+use super::kind::Kind;
 use super::snapshot::{Snapshot, is_deleted, name_of};
 use super::{Cause, Finding, Name, Trouble};
 
@@ -12,7 +13,7 @@ use super::{Cause, Finding, Name, Trouble};
 const BINDING_MAX_S: i64 = 10;
 
 pub(super) fn findings(snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
-    let claims = snapshot.all("PersistentVolumeClaim");
+    let claims = snapshot.all(Kind::PersistentVolumeClaim);
     claims.filter_map(|claim| {
         let trouble = trouble(snapshot, claim).or_else(|| full(claim))?;
         Some(trouble.at(name_of(claim)))
@@ -44,8 +45,9 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
         Trouble::new(Cause::UnboundClaim, sentence)
             .suspecting([Suspect::Touched(name_of(json), "/spec")])
     };
-    let absent = |kind: &str, name: &str| {
+    let absent = |kind: Kind, name: &str| {
         let trouble = || {
+            let kind = kind.name();
             unbound(format!("The {kind} {name} does not exist"))
                 .suspecting([Suspect::Deleted(Name::new(kind, "", name))])
         };
@@ -56,23 +58,23 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
     let class = claim.spec().storage_class_name().unwrap_or_default();
     // Volumes made by hand may name a class that does not exist.
     let is_offered = snapshot
-        .all("PersistentVolume")
+        .all(Kind::PersistentVolume)
         .map(core_v1::PersistentVolume::of)
         .any(|offer| {
             offer.spec().storage_class_name() == class && offer.status().phase() == "Available"
         });
-    if let Some(trouble) = absent("PersistentVolume", volume) {
+    if let Some(trouble) = absent(Kind::PersistentVolume, volume) {
         return Some(trouble);
     }
     if volume.is_empty()
         && !is_offered
-        && let Some(trouble) = absent("StorageClass", class)
+        && let Some(trouble) = absent(Kind::StorageClass, class)
     {
         return Some(trouble);
     }
 
     let class = snapshot
-        .get("StorageClass", "", class)
+        .get(Kind::StorageClass, "", class)
         .map(storage_v1::StorageClass::of);
     let waits_for_pod =
         class.is_some_and(|class| class.volume_binding_mode() == Some("WaitForFirstConsumer"));
@@ -83,7 +85,7 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
     }
 
     if waits_for_pod
-        || !snapshot.has_read("StorageClass")
+        || !snapshot.has_read(Kind::StorageClass)
         || snapshot.seconds_since(claim.metadata().creation_timestamp()) < BINDING_MAX_S
     {
         return None;

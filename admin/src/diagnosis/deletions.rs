@@ -4,6 +4,7 @@ use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
 
 use super::culprit::Suspect;
+use super::kind::Kind;
 use super::snapshot::{Snapshot, condition, name_of};
 use super::{Cause, Finding, Trouble, claims};
 use crate::text::age;
@@ -38,7 +39,7 @@ fn finding(snapshot: &Snapshot, object: &Value) -> Option<Finding> {
     let is_user =
         |pod: &&Value| claims::used_by(core_v1::Pod::of(pod)).any(|claim| claim == name.name);
     let user = if finalizers.contains(&CLAIM_PROTECTION) {
-        snapshot.within("Pod", &name.namespace).find(is_user)
+        snapshot.within(Kind::Pod, &name.namespace).find(is_user)
     } else {
         None
     };

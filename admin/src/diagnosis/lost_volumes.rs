@@ -3,18 +3,19 @@
 use kontiki_rules::local_volumes::HOSTNAME;
 use kontiki_schema::typed::{self, core_v1};
 
+use super::kind::Kind;
 use super::snapshot::{Snapshot, condition};
 use super::{Cause, Trouble, claims};
 
 pub(super) fn trouble(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trouble> {
-    if !snapshot.has_read("Node") {
+    if !snapshot.has_read(Kind::Node) {
         return None;
     }
 
     let namespace = pod.metadata().namespace();
     claims::used_by(pod).find_map(|claim| {
         let host = only_host(snapshot, namespace, claim)?;
-        let node = snapshot.all("Node").find(|node| {
+        let node = snapshot.all(Kind::Node).find(|node| {
             let metadata = typed::metadata(node);
             metadata.labels().get(HOSTNAME).unwrap_or(metadata.name()) == host
         });
@@ -40,9 +41,9 @@ pub(super) fn trouble(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trou
 
 /// The host to which the node affinity of a claim's volume pins it.
 fn only_host<'a>(snapshot: &'a Snapshot, namespace: &str, claim: &str) -> Option<&'a str> {
-    let claim = snapshot.get("PersistentVolumeClaim", namespace, claim)?;
+    let claim = snapshot.get(Kind::PersistentVolumeClaim, namespace, claim)?;
     let claim = core_v1::PersistentVolumeClaim::of(claim);
-    let volume = snapshot.get("PersistentVolume", "", claim.spec().volume_name())?;
+    let volume = snapshot.get(Kind::PersistentVolume, "", claim.spec().volume_name())?;
     let affinity = core_v1::PersistentVolume::of(volume).spec().node_affinity();
 
     let term = only(affinity.required().node_selector_terms().iter())?;

@@ -6,19 +6,21 @@ use kontiki_schema::typed::{self, admissionregistration_v1, apps_v1, core_v1, ne
 use serde_json::Value;
 
 use super::culprit::Suspect;
+use super::kind::Kind;
+use super::pods::Phase;
 use super::snapshot::{Snapshot, is_deleted, name_of};
 use super::{Cause, Finding, Name, Trouble, pods};
 
-const CONFIGURATIONS: [&str; 2] = [
-    "MutatingWebhookConfiguration",
-    "ValidatingWebhookConfiguration",
+const CONFIGURATIONS: [Kind; 2] = [
+    Kind::MutatingWebhookConfiguration,
+    Kind::ValidatingWebhookConfiguration,
 ];
-const WORKLOADS: [&str; 5] = [
-    "Deployment",
-    "StatefulSet",
-    "DaemonSet",
-    "ReplicationController",
-    "Job",
+const WORKLOADS: [Kind; 5] = [
+    Kind::Deployment,
+    Kind::StatefulSet,
+    Kind::DaemonSet,
+    Kind::ReplicationController,
+    Kind::Job,
 ];
 
 /// Both kinds have the fields that are read here.
@@ -40,7 +42,7 @@ pub(super) fn add_findings(snapshot: &Snapshot, findings: &mut Vec<Finding>) {
     };
 
     for service in snapshot
-        .all("Service")
+        .all(Kind::Service)
         .filter(|service| !is_deleted(service))
     {
         let selected = labelled.selected_by(service);
@@ -56,7 +58,7 @@ pub(super) fn add_findings(snapshot: &Snapshot, findings: &mut Vec<Finding>) {
 
     // After Services, so that an Ingress inherits their findings.
     for ingress in snapshot
-        .all("Ingress")
+        .all(Kind::Ingress)
         .filter(|ingress| !is_deleted(ingress))
     {
         let name = name_of(ingress);
@@ -70,7 +72,10 @@ pub(super) fn add_findings(snapshot: &Snapshot, findings: &mut Vec<Finding>) {
         }));
     }
 
-    for configuration in CONFIGURATIONS.iter().flat_map(|kind| snapshot.all(kind)) {
+    for configuration in CONFIGURATIONS
+        .into_iter()
+        .flat_map(|kind| snapshot.all(kind))
+    {
         let mut blocking =
             webhooks(configuration).filter(|webhook| webhook.failure_policy() == Some("Fail"));
         let trouble = blocking.find_map(|webhook| {
@@ -90,16 +95,16 @@ impl<'a> Labelled<'a> {
     fn new(snapshot: &'a Snapshot) -> Self {
         let is_over = |pod| {
             matches!(
-                core_v1::Pod::of(pod).status().phase(),
-                "Succeeded" | "Failed"
+                Phase::of(core_v1::Pod::of(pod)),
+                Phase::Succeeded | Phase::Failed
             )
         };
         let pods = snapshot
-            .all("Pod")
+            .all(Kind::Pod)
             .filter(|pod| !is_deleted(pod) && !is_over(*pod));
 
         let mut index = HashMap::<_, Vec<_>>::new();
-        for object in pods.chain(WORKLOADS.iter().flat_map(|kind| snapshot.all(kind))) {
+        for object in pods.chain(WORKLOADS.into_iter().flat_map(|kind| snapshot.all(kind))) {
             for (key, value) in template(object).metadata().labels().iter() {
                 index
                     .entry((typed::metadata(object).namespace(), key, value))
@@ -137,7 +142,7 @@ impl<'a> Labelled<'a> {
 
 /// A pod is its own template.
 fn template(object: &Value) -> core_v1::PodTemplateSpec<'_> {
-    if object["kind"] == "Pod" {
+    if Kind::of(object) == Some(Kind::Pod) {
         core_v1::PodTemplateSpec::of(object)
     } else {
         apps_v1::Deployment::of(object).spec().template()
@@ -147,7 +152,8 @@ fn template(object: &Value) -> core_v1::PodTemplateSpec<'_> {
 fn of_service(snapshot: &Snapshot, json: &Value, selected: &[&Value]) -> Option<Finding> {
     let spec = core_v1::Service::of(json).spec();
     let name = name_of(json);
-    if spec.selector().is_empty() || spec.type_() == "ExternalName" || !snapshot.has_read("Pod") {
+    if spec.selector().is_empty() || spec.type_() == "ExternalName" || !snapshot.has_read(Kind::Pod)
+    {
         return None;
     }
 
@@ -207,7 +213,9 @@ fn of_service(snapshot: &Snapshot, json: &Value, selected: &[&Value]) -> Option<
         lost.target_port()
     );
 
-    let workloads = selected.iter().filter(|one| one["kind"] != "Pod");
+    let workloads = selected
+        .iter()
+        .filter(|one| Kind::of(one) != Some(Kind::Pod));
     let suspects = workloads
         .map(|workload| Suspect::Touched(name_of(workload), "/spec/template/spec/containers"));
     let trouble = Trouble::new(Cause::Port, sentence)
@@ -233,13 +241,13 @@ fn backends(ingress: &Value) -> impl Iterator<Item = networking_v1::IngressServi
 fn ingress_trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
     let spec = networking_v1::Ingress::of(json).spec();
     let namespace = typed::metadata(json).namespace();
-    let absent = |kind: &str, namespace: &str, name: &str| {
+    let absent = |kind: Kind, namespace: &str, name: &str| {
         (!name.is_empty() && snapshot.lacks(kind, namespace, name))
-            .then(|| pods::missing(kind, namespace, name))
+            .then(|| pods::missing(kind.name(), namespace, name))
     };
 
     let wrong_port = |backend: networking_v1::IngressServiceBackend<'_>| {
-        let service = snapshot.get("Service", namespace, backend.name())?;
+        let service = snapshot.get(Kind::Service, namespace, backend.name())?;
         let spec = core_v1::Service::of(service).spec();
         let wanted = backend.port();
         let is_it = |port: core_v1::ServicePort<'_>| {
@@ -263,19 +271,19 @@ fn ingress_trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
     };
 
     absent(
-        "IngressClass",
+        Kind::IngressClass,
         "",
         spec.ingress_class_name().unwrap_or_default(),
     )
     .or_else(|| {
         backends(json).find_map(|backend| {
-            absent("Service", namespace, backend.name()).or_else(|| wrong_port(backend))
+            absent(Kind::Service, namespace, backend.name()).or_else(|| wrong_port(backend))
         })
     })
     .or_else(|| {
         spec.tls()
             .iter()
-            .find_map(|tls| absent("Secret", namespace, tls.secret_name()))
+            .find_map(|tls| absent(Kind::Secret, namespace, tls.secret_name()))
     })
 }
 
@@ -286,7 +294,9 @@ fn webhooks(configuration: &Value) -> impl Iterator<Item = Webhook<'_>> {
 }
 
 fn all_webhooks(snapshot: &Snapshot) -> impl Iterator<Item = (&Value, Webhook<'_>)> {
-    let configurations = CONFIGURATIONS.iter().flat_map(|kind| snapshot.all(kind));
+    let configurations = CONFIGURATIONS
+        .into_iter()
+        .flat_map(|kind| snapshot.all(kind));
     configurations.flat_map(|configuration| {
         webhooks(configuration).map(move |webhook| (configuration, webhook))
     })
@@ -332,11 +342,11 @@ fn outage<'a>(
         return (None, suspects);
     }
 
-    let Some(service) = snapshot.get("Service", namespace, name) else {
+    let Some(service) = snapshot.get(Kind::Service, namespace, name) else {
         suspects.push(Suspect::Deleted(Name::new("Service", namespace, name)));
         return (
             snapshot
-                .has_read("Service")
+                .has_read(Kind::Service)
                 .then(|| format!("its Service {namespace}/{name} does not exist")),
             suspects,
         );
@@ -356,7 +366,7 @@ fn outage<'a>(
     );
 
     let is_dead = !selector.is_empty()
-        && snapshot.has_read("Pod")
+        && snapshot.has_read(Kind::Pod)
         && !selected.iter().any(|one| pods::is_ready(one));
     (
         is_dead.then(|| format!("its Service {namespace}/{name} has no ready pod")),

@@ -6,6 +6,7 @@ use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
 
 use super::culprit::Suspect;
+use super::kind::Kind;
 use super::snapshot::{Snapshot, condition, is_deleted, last_seen, quoted_after, time};
 use super::{Cause, Name, Trouble, claims, lost_volumes};
 use crate::text::age;
@@ -21,15 +22,52 @@ const LOST_REASONS: [&str; 2] = ["ContainerStatusUnknown", "Unknown"];
 /// A container that runs again still counts as crashing for so long.
 const CRASH_MEMORY_S: i64 = 60;
 const CRASH_LOOP_RESTARTS: i64 = 2;
-const IMAGE_REASONS: [&str; 5] = [
-    "ErrImagePull",
-    "ImagePullBackOff",
-    "ErrImageNeverPull",
-    "InvalidImageName",
-    "ImageInspectError",
-];
 
 type Status<'a> = core_v1::ContainerStatus<'a>;
+
+/// The phase of a pod, as far as a diagnosis tells phases apart.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Unfinished,
+    Succeeded,
+    Failed,
+}
+
+impl Phase {
+    pub(super) fn of(pod: core_v1::Pod<'_>) -> Self {
+        match pod.status().phase() {
+            "Succeeded" => Self::Succeeded,
+            "Failed" => Self::Failed,
+            _ => Self::Unfinished,
+        }
+    }
+}
+
+/// What a container waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Waiting {
+    /// The container does not wait, or only for its ordinary start.
+    Nothing,
+    Image,
+    ImageBackOff,
+    CrashBackOff,
+    /// The container cannot be created or started, for example without a Secret that it needs.
+    Other,
+}
+
+impl Waiting {
+    fn of(status: Status<'_>) -> Self {
+        match status.state().waiting().reason() {
+            "" | "ContainerCreating" | "PodInitializing" => Self::Nothing,
+            "ErrImagePull" | "ErrImageNeverPull" | "InvalidImageName" | "ImageInspectError" => {
+                Self::Image
+            }
+            "ImagePullBackOff" => Self::ImageBackOff,
+            "CrashLoopBackOff" => Self::CrashBackOff,
+            _ => Self::Other,
+        }
+    }
+}
 
 pub(super) fn is_ready(pod: &Value) -> bool {
     condition(pod, "Ready", "True").is_some() && !is_deleted(pod)
@@ -67,10 +105,10 @@ fn statuses(pod: core_v1::Pod<'_>) -> impl Iterator<Item = Status<'_>> {
 
 pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
     let pod = core_v1::Pod::of(json);
-    if is_deleted(json) || pod.status().phase() == "Succeeded" {
+    if is_deleted(json) || Phase::of(pod) == Phase::Succeeded {
         return None;
     }
-    if pod.status().phase() != "Failed"
+    if Phase::of(pod) != Phase::Failed
         && let Some(lost) = lost_volumes::trouble(snapshot, pod)
     {
         return Some(lost);
@@ -81,16 +119,16 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
 
     let node = pod.spec().node_name();
     if snapshot
-        .get("Node", "", node)
+        .get(Kind::Node, "", node)
         .is_some_and(|node| condition(node, "Ready", "True").is_none())
-        && pod.status().phase() != "Failed"
+        && Phase::of(pod) != Phase::Failed
     {
         return Some(Trouble::new(
             Cause::NotReady,
             format!("Its node {node} is not ready"),
         ));
     }
-    if pod.status().phase() == "Failed" && !pod.status().reason().is_empty() {
+    if Phase::of(pod) == Phase::Failed && !pod.status().reason().is_empty() {
         let status = pod.status();
         return Some(Trouble::new(
             Cause::Exit,
@@ -120,7 +158,7 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
 fn unmounted(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trouble> {
     let json = pod.json();
     let is_running = statuses(pod).any(|status| status.state().running().is_present());
-    if is_running || pod.status().phase() == "Failed" {
+    if is_running || Phase::of(pod) == Phase::Failed {
         return None;
     }
 
@@ -162,10 +200,10 @@ fn placement(
 
     let namespace = pod.metadata().namespace();
     for name in claims::used_by(pod) {
-        if snapshot.lacks("PersistentVolumeClaim", namespace, name) {
+        if snapshot.lacks(Kind::PersistentVolumeClaim, namespace, name) {
             return Some(missing("PersistentVolumeClaim", namespace, name));
         }
-        let claim = snapshot.get("PersistentVolumeClaim", namespace, name);
+        let claim = snapshot.get(Kind::PersistentVolumeClaim, namespace, name);
         if let Some(mut trouble) = claim.and_then(|claim| claims::trouble(snapshot, claim)) {
             trouble.sentence = format!("It waits for the claim {name}. {}", trouble.sentence);
             return Some(trouble);
@@ -179,7 +217,7 @@ fn placement(
         .next()
         .unwrap_or_default();
     let is_provisioning = why.contains("unbound immediate PersistentVolumeClaims")
-        && snapshot.has_read("PersistentVolumeClaim");
+        && snapshot.has_read(Kind::PersistentVolumeClaim);
     (!is_provisioning)
         .then(|| Trouble::new(Cause::NoRoom, format!("No node can take the pod: {why}")))
 }
@@ -200,14 +238,14 @@ fn container(
 ) -> Option<Trouble> {
     let name = spec.name();
     let waiting = status.state().waiting();
-    match waiting.reason() {
-        reason if IMAGE_REASONS.contains(&reason) => {
+    match Waiting::of(status) {
+        reason @ (Waiting::Image | Waiting::ImageBackOff) => {
             // During the back-off, only the Event still has the reason.
             let event = snapshot.warning(pod.json(), |event| {
                 is_of(event, name) && event.message().starts_with("Failed to pull")
             });
             let why = match event {
-                Some(message) if reason == "ImagePullBackOff" => message,
+                Some(message) if reason == Waiting::ImageBackOff => message,
                 _ => waiting.message(),
             };
             Some(Trouble::new(
@@ -218,10 +256,10 @@ fn container(
                 ),
             ))
         }
-        "" | "ContainerCreating" | "PodInitializing" | "CrashLoopBackOff" => {
+        Waiting::Nothing | Waiting::CrashBackOff => {
             crash(snapshot, pod, spec, status).or_else(|| unready(snapshot, pod, spec, status))
         }
-        _ => reference(pod, waiting.message()).or_else(|| {
+        Waiting::Other => reference(pod, waiting.message()).or_else(|| {
             Some(Trouble::new(
                 Cause::Exit,
                 format!("The container {name} cannot start: {}", waiting.message()),
@@ -251,11 +289,11 @@ fn crash(
         .or(status.last_state().terminated().present())?;
     if LOST_REASONS.contains(&end.reason()) {
         let sentence = format!("The container {name} was lost, as in a reboot of its node");
-        return (pod.status().phase() == "Failed").then(|| Trouble::new(Cause::Exit, sentence));
+        return (Phase::of(pod) == Phase::Failed).then(|| Trouble::new(Cause::Exit, sentence));
     }
 
     let is_looping = status.restart_count() >= CRASH_LOOP_RESTARTS
-        || state.waiting().reason() == "CrashLoopBackOff";
+        || Waiting::of(status) == Waiting::CrashBackOff;
     let is_recent = snapshot.seconds_since(state.running().started_at()) < CRASH_MEMORY_S;
     let is_main = pod
         .spec()

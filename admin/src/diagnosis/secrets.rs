@@ -10,6 +10,7 @@ use kontiki_schema::typed;
 use kube::Client;
 use serde_json::Value;
 
+use super::kind::Kind;
 use super::snapshot::Snapshot;
 use super::{Cause, Finding, Name, pods};
 use crate::api::{self, Failure};
@@ -55,8 +56,8 @@ pub(super) async fn hide(
         let pod = finding
             .pods
             .first()
-            .and_then(|pod| snapshot.get("Pod", namespace, pod));
-        pod.or(snapshot.get(kind, namespace, name))
+            .and_then(|pod| snapshot.get(Kind::Pod, namespace, pod));
+        pod.or_else(|| snapshot.get(Kind::named(kind)?, namespace, name))
     };
 
     let wanted: BTreeSet<String> = findings.iter().filter_map(quoted).flat_map(paths).collect();

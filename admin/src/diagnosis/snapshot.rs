@@ -8,6 +8,7 @@ use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
 
 use super::Name;
+use super::kind::Kind;
 
 /// Objects by namespace and name. Each has its `kind`.
 type Objects = BTreeMap<(String, String), Value>;
@@ -19,7 +20,7 @@ pub(super) struct Snapshot {
     pub scope: BTreeSet<String>,
     /// The objects of each kind. A kind that could not be listed is absent, so nothing is concluded
     /// from it.
-    objects: BTreeMap<String, Objects>,
+    objects: BTreeMap<Kind, Objects>,
     /// The warnings about each uid.
     warnings: HashMap<String, Vec<Value>>,
     /// The changes that users have made, the oldest first.
@@ -30,11 +31,11 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    pub(super) fn add(&mut self, kind: &str, objects: Vec<Value>) {
-        let known = self.objects.entry(kind.to_owned()).or_default();
+    pub(super) fn add(&mut self, kind: Kind, objects: Vec<Value>) {
+        let known = self.objects.entry(kind).or_default();
         for mut object in objects {
-            object["kind"] = kind.into();
-            if kind == "Event" {
+            object["kind"] = kind.name().into();
+            if kind == Kind::Event {
                 let uid = core_v1::Event::of(&object)
                     .involved_object()
                     .uid()
@@ -49,8 +50,11 @@ impl Snapshot {
         }
     }
 
-    pub(super) fn all(&self, kind: &str) -> impl Iterator<Item = &Value> + use<'_> {
-        self.objects.get(kind).into_iter().flat_map(Objects::values)
+    pub(super) fn all(&self, kind: Kind) -> impl Iterator<Item = &Value> + use<'_> {
+        self.objects
+            .get(&kind)
+            .into_iter()
+            .flat_map(Objects::values)
     }
 
     pub(super) fn everything(&self) -> impl Iterator<Item = &Value> {
@@ -59,12 +63,12 @@ impl Snapshot {
 
     pub(super) fn within<'a>(
         &'a self,
-        kind: &str,
+        kind: Kind,
         namespace: &'a str,
     ) -> impl Iterator<Item = &'a Value> + use<'a> {
         let from = self
             .objects
-            .get(kind)
+            .get(&kind)
             .map(|objects| objects.range((namespace.to_owned(), String::new())..));
         from.into_iter()
             .flatten()
@@ -72,9 +76,9 @@ impl Snapshot {
             .map(|(_, object)| object)
     }
 
-    pub(super) fn get(&self, kind: &str, namespace: &str, name: &str) -> Option<&Value> {
+    pub(super) fn get(&self, kind: Kind, namespace: &str, name: &str) -> Option<&Value> {
         self.objects
-            .get(kind)?
+            .get(&kind)?
             .get(&(namespace.to_owned(), name.to_owned()))
     }
 
@@ -82,12 +86,12 @@ impl Snapshot {
         self.scope.contains("") || self.scope.contains(namespace)
     }
 
-    pub(super) fn has_read(&self, kind: &str) -> bool {
-        self.objects.contains_key(kind)
+    pub(super) fn has_read(&self, kind: Kind) -> bool {
+        self.objects.contains_key(&kind)
     }
 
     /// Whether the object is known not to exist.
-    pub(super) fn lacks(&self, kind: &str, namespace: &str, name: &str) -> bool {
+    pub(super) fn lacks(&self, kind: Kind, namespace: &str, name: &str) -> bool {
         self.has_read(kind) && self.get(kind, namespace, name).is_none()
     }
 
@@ -123,7 +127,11 @@ impl Snapshot {
                 .owner_references()
                 .iter()
                 .find(|owner| owner.controller() == Some(true))?;
-            self.get(owner.kind(), metadata.namespace(), owner.name())
+            self.get(
+                Kind::named(owner.kind())?,
+                metadata.namespace(),
+                owner.name(),
+            )
         };
         // A pod, its Job and their CronJob. References can form a cycle.
         std::iter::successors(Some(object), above).take(3).collect()

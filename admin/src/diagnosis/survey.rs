@@ -8,11 +8,12 @@ use http::header::ACCEPT;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_control::history::{Change, Changes, Subject, Verb};
 use kontiki_control::limits::RECORDS_CHANGES_MAX;
-use kontiki_kinds::catalog::{self, Kind};
+use kontiki_kinds::catalog;
 use kontiki_schema::typed::{self, networking_v1};
 use kube::Client;
 use serde_json::Value;
 
+use super::kind::Kind;
 use super::snapshot::Snapshot;
 use super::{Cause, Diagnosis, network, pods, secrets};
 use crate::api::{self, Failure};
@@ -25,44 +26,44 @@ const JSON: &str = "application/json";
 const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 
 struct Source {
-    kind: &'static str,
+    kind: Kind,
     collection: String,
-    definition: &'static Kind,
+    definition: &'static catalog::Kind,
 }
 
 static SOURCES: LazyLock<[Source; 19]> = LazyLock::new(|| {
     [
-        "Pod",
-        "Event",
-        "Deployment",
-        "ReplicaSet",
-        "ReplicationController",
-        "StatefulSet",
-        "DaemonSet",
-        "Job",
-        "CronJob",
-        "Service",
-        "Ingress",
-        "PersistentVolumeClaim",
-        "Namespace",
-        "Node",
-        "PersistentVolume",
-        "StorageClass",
-        "IngressClass",
-        "MutatingWebhookConfiguration",
-        "ValidatingWebhookConfiguration",
+        Kind::Pod,
+        Kind::Event,
+        Kind::Deployment,
+        Kind::ReplicaSet,
+        Kind::ReplicationController,
+        Kind::StatefulSet,
+        Kind::DaemonSet,
+        Kind::Job,
+        Kind::CronJob,
+        Kind::Service,
+        Kind::Ingress,
+        Kind::PersistentVolumeClaim,
+        Kind::Namespace,
+        Kind::Node,
+        Kind::PersistentVolume,
+        Kind::StorageClass,
+        Kind::IngressClass,
+        Kind::MutatingWebhookConfiguration,
+        Kind::ValidatingWebhookConfiguration,
     ]
     .map(Source::of)
 });
 /// Only the names of Secrets are read, and only for the certificates of Ingresses.
-static SECRETS: LazyLock<Source> = LazyLock::new(|| Source::of("Secret"));
+static SECRETS: LazyLock<Source> = LazyLock::new(|| Source::of(Kind::Secret));
 
 impl Source {
-    fn of(kind: &'static str) -> Self {
+    fn of(kind: Kind) -> Self {
         // Of the two kinds named Event, that of the core group comes first.
         let definition = catalog::kinds()
             .iter()
-            .find(|one| one.kind == kind)
+            .find(|one| one.kind == kind.name())
             .expect("the kind is built in");
         let api_version = definition.api_version();
 
@@ -79,7 +80,7 @@ impl Source {
         let (name, qualifier) = given.split_once('.').unwrap_or((given, ""));
 
         let has_name = name == definition.resource
-            || name.eq_ignore_ascii_case(self.kind)
+            || name.eq_ignore_ascii_case(self.kind.name())
             || definition.short_names.iter().any(|short| short == name);
         let versioned = format!("{}.{}", definition.version, definition.group);
         has_name && (definition.group.starts_with(qualifier) || versioned.starts_with(qualifier))
@@ -92,7 +93,7 @@ pub fn kind_named(given: &str) -> Option<(&'static str, &'static str, bool)> {
     let given = given.to_lowercase();
     let source = SOURCES.iter().find(|source| source.is_named(&given))?;
     Some((
-        source.kind,
+        source.kind.name(),
         &source.collection,
         source.definition.namespaced,
     ))
@@ -101,7 +102,7 @@ pub fn kind_named(given: &str) -> Option<(&'static str, &'static str, bool)> {
 pub(super) fn collection_of(kind: &str) -> Option<&'static str> {
     SOURCES
         .iter()
-        .find(|source| source.kind == kind)
+        .find(|source| source.kind.name() == kind)
         .map(|source| source.collection.as_str())
 }
 
@@ -113,7 +114,7 @@ pub async fn diagnose(client: &Client, namespace: &str) -> Result<Diagnosis, Fai
     snapshot.deleting = deleting(client, &snapshot.changes).await;
 
     let has_tls = |ingress: &Value| !networking_v1::Ingress::of(ingress).spec().tls().is_empty();
-    if snapshot.all("Ingress").any(has_tls) {
+    if snapshot.all(Kind::Ingress).any(has_tls) {
         read(client, [&*SECRETS].into_iter(), namespace, &mut snapshot).await?;
     }
 
@@ -192,12 +193,12 @@ async fn list(client: &Client, source: &Source, namespace: &str) -> Result<Vec<V
             ""
         },
     );
-    let selector = if source.kind == "Event" {
+    let selector = if source.kind == Kind::Event {
         "type=Warning"
     } else {
         ""
     };
-    let accept = if source.kind == SECRETS.kind {
+    let accept = if source.kind == Kind::Secret {
         METADATA
     } else {
         JSON
@@ -227,11 +228,11 @@ async fn list(client: &Client, source: &Source, namespace: &str) -> Result<Vec<V
 }
 
 /// A large cluster's objects would take gigabytes.
-fn slimmed(kind: &str, mut object: Value) -> Value {
+fn slimmed(kind: Kind, mut object: Value) -> Value {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.retain(|field, _| !matches!(field.as_str(), "managedFields" | "annotations"));
     }
-    if kind == "Pod" {
+    if kind == Kind::Pod {
         pods::slimmed(object)
     } else {
         object

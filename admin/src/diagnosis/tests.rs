@@ -4,6 +4,7 @@
 use kontiki_control::history::Change;
 use serde_json::{Value, json};
 
+use super::kind::Kind;
 use super::*;
 
 const NOW: &str = "2026-01-01T12:00:00Z";
@@ -11,9 +12,9 @@ const NOW: &str = "2026-01-01T12:00:00Z";
 fn snapshot(objects: &[Value], changes: Vec<Change>) -> Snapshot {
     let mut snapshot = Snapshot::default();
     (snapshot.now, snapshot.changes) = (NOW.parse().unwrap(), changes);
-    snapshot.add("Pod", Vec::new());
+    snapshot.add(Kind::Pod, Vec::new());
     for object in objects {
-        snapshot.add(object["kind"].as_str().unwrap(), vec![object.clone()]);
+        snapshot.add(Kind::of(object).unwrap(), vec![object.clone()]);
     }
     snapshot
 }

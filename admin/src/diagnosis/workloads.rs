@@ -6,16 +6,18 @@ use kontiki_schema::typed::{self, apps_v1, batch_v1, core_v1};
 use serde_json::Value;
 
 use super::culprit::Suspect;
+use super::kind::Kind;
+use super::pods::Phase;
 use super::snapshot::{Snapshot, condition, is_deleted, name_of, quoted_after, time};
 use super::{Cause, Finding, Name, Trouble, network, pods};
 
 /// The kinds that create pods.
-const CREATORS: [&str; 5] = [
-    "ReplicaSet",
-    "ReplicationController",
-    "StatefulSet",
-    "DaemonSet",
-    "Job",
+const CREATORS: [Kind; 5] = [
+    Kind::ReplicaSet,
+    Kind::ReplicationController,
+    Kind::StatefulSet,
+    Kind::DaemonSet,
+    Kind::Job,
 ];
 
 pub(super) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
@@ -32,7 +34,7 @@ pub(super) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
     };
 
     let mut troubled: Vec<_> = snapshot
-        .all("Pod")
+        .all(Kind::Pod)
         .filter_map(|pod| of_pod(snapshot, pod))
         .collect();
     // Oldest first: a merged finding keeps the sentence and time of its first pod.
@@ -40,7 +42,7 @@ pub(super) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
     troubled.into_iter().for_each(&mut add);
 
     for creator in CREATORS
-        .iter()
+        .into_iter()
         .flat_map(|kind| snapshot.all(kind))
         .filter(|creator| !is_deleted(creator))
     {
@@ -50,8 +52,8 @@ pub(super) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
     }
 
     let mut findings: Vec<_> = found.into_values().collect();
-    for workload in ["Deployment", "StatefulSet", "Job"]
-        .iter()
+    for workload in [Kind::Deployment, Kind::StatefulSet, Kind::Job]
+        .into_iter()
         .flat_map(|kind| snapshot.all(kind))
     {
         let name = name_of(workload);
@@ -80,11 +82,11 @@ fn of_pod(snapshot: &Snapshot, pod: &Value) -> Option<Finding> {
         );
     }
 
-    let is_replaced = core_v1::Pod::of(pod).status().phase() == "Failed"
+    let is_replaced = Phase::of(core_v1::Pod::of(pod)) == Phase::Failed
         && snapshot
             .lineage(pod)
             .get(1)
-            .is_some_and(|owner| owner["kind"] != "Job");
+            .is_some_and(|owner| Kind::of(owner) != Some(Kind::Job));
     // Its workload has made another, so the failure concerns only this pod.
     let mut finding = if is_replaced {
         Finding {
@@ -102,13 +104,12 @@ fn of_pod(snapshot: &Snapshot, pod: &Value) -> Option<Finding> {
 /// Reports a trouble at the workload that a user has written.
 fn placed(snapshot: &Snapshot, object: &Value, trouble: Trouble) -> Finding {
     let lineage = snapshot.lineage(object);
-    let job = lineage.iter().find(|one| one["kind"] == "Job");
+    let job = lineage.iter().find(|one| Kind::of(one) == Some(Kind::Job));
     let top = lineage.last().unwrap_or(&object);
 
-    let fields = match (top["kind"].as_str(), trouble.cause) {
-        (Some("Pod" | "CronJob"), _) | (_, Cause::NoRoom | Cause::Quota | Cause::NoReplicas) => {
-            "/spec"
-        }
+    let fields = match (Kind::of(top), trouble.cause) {
+        (Some(Kind::Pod | Kind::CronJob), _)
+        | (_, Cause::NoRoom | Cause::Quota | Cause::NoReplicas) => "/spec",
         _ => "/spec/template",
     };
     // No change of a workload takes a node away.
@@ -143,7 +144,7 @@ fn has_succeeded_since(snapshot: &Snapshot, job: &Value) -> bool {
     };
 
     let successors = snapshot
-        .within("Job", metadata.namespace())
+        .within(Kind::Job, metadata.namespace())
         .filter(|other| is_successor(other));
     [job]
         .into_iter()
@@ -193,17 +194,17 @@ fn refusal(snapshot: &Snapshot, creator: &Value) -> Option<Trouble> {
 
 /// An Event outlives its cause.
 fn lacks_pods(creator: &Value) -> bool {
-    match creator["kind"].as_str() {
-        Some("StatefulSet") => {
+    match Kind::of(creator) {
+        Some(Kind::StatefulSet) => {
             let set = apps_v1::StatefulSet::of(creator);
             set.status().replicas() < set.spec().replicas().unwrap_or(1)
                 && set.status().ready_replicas() == set.status().replicas()
         }
-        Some("DaemonSet") => {
+        Some(Kind::DaemonSet) => {
             let status = apps_v1::DaemonSet::of(creator).status();
             status.current_number_scheduled() < status.desired_number_scheduled()
         }
-        Some("Job") => {
+        Some(Kind::Job) => {
             let status = batch_v1::Job::of(creator).status();
             status.active() == 0
                 && status
