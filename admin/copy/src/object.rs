@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -185,7 +186,7 @@ impl fmt::Display for Key {
 }
 
 /// Names a Service, a claim or a Helm release.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub(crate) struct NamespacedName<'a> {
     pub namespace: &'a str,
     pub name: &'a str,
@@ -201,14 +202,26 @@ pub(crate) struct Object {
 
 pub(crate) type Objects = BTreeMap<Key, Object>;
 
-impl<'a> NamespacedName<'a> {
-    /// Reads a reference that has the fields `namespace` and `name`.
-    pub(crate) fn of(reference: &'a Value) -> Option<Self> {
-        Some(Self {
-            namespace: reference["namespace"].as_str()?,
-            name: reference["name"].as_str()?,
-        })
-    }
+#[derive(Deserialize)]
+struct Condition<'a> {
+    #[serde(rename = "type")]
+    name: &'a str,
+    status: &'a str,
+}
+
+/// A webhook of admission, or of conversion.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Webhook<'a> {
+    #[serde(borrow)]
+    client_config: ClientConfig<'a>,
+}
+
+#[derive(Deserialize)]
+struct ClientConfig<'a> {
+    /// A webhook with a URL has no Service.
+    #[serde(borrow)]
+    service: Option<NamespacedName<'a>>,
 }
 
 impl Object {
@@ -291,6 +304,20 @@ impl Object {
         list.map_or(&[], Vec::as_slice)
     }
 
+    /// Reads the value at a JSON pointer. Returns `None` if it is absent or does not fit the type.
+    pub(crate) fn read<'a, T: Deserialize<'a>>(&'a self, pointer: &str) -> Option<T> {
+        T::deserialize(self.fields.pointer(pointer)?).ok()
+    }
+
+    /// Reads the items of the list at a JSON pointer, and skips those that do not fit the type.
+    pub(crate) fn read_items<'a, T: Deserialize<'a>>(
+        &'a self,
+        pointer: &str,
+    ) -> impl Iterator<Item = T> + use<'a, T> {
+        let items = self.items(pointer).iter();
+        items.filter_map(|item| T::deserialize(item).ok())
+    }
+
     /// Returns a typed copy of `spec`, or the default if `spec` does not fit the type.
     pub(crate) fn spec<S: DeserializeOwned + Default>(&self) -> S {
         S::deserialize(&self.fields["spec"]).unwrap_or_default()
@@ -303,8 +330,8 @@ impl Object {
     }
 
     pub(crate) fn has_condition(&self, condition: &str) -> bool {
-        let mut conditions = self.items("/status/conditions").iter();
-        conditions.any(|it| it["type"] == condition && it["status"] == "True")
+        let mut conditions = self.read_items::<Condition>("/status/conditions");
+        conditions.any(|it| it.name == condition && it.status == "True")
     }
 
     /// Whether the object is an earlier or the current revision of a built-in workload.
@@ -333,17 +360,19 @@ impl Object {
 
     /// Returns the Services that the API server calls because of the object.
     pub(crate) fn called_services(&self) -> impl Iterator<Item = NamespacedName<'_>> {
-        let spec = &self.fields["spec"];
-        let references = match self.kind() {
-            Kind::ApiService => vec![&spec["service"]],
-            Kind::Definition => vec![&spec["conversion"]["webhook"]["clientConfig"]["service"]],
+        let services: Vec<Option<NamespacedName>> = match self.kind() {
+            Kind::ApiService => vec![self.read("/spec/service")],
+            Kind::Definition => {
+                let webhook = self.read::<Webhook>("/spec/conversion/webhook");
+                vec![webhook.and_then(|it| it.client_config.service)]
+            }
             Kind::MutatingWebhooks | Kind::ValidatingWebhooks => {
-                let webhooks = self.items("/webhooks").iter();
-                webhooks.map(|it| &it["clientConfig"]["service"]).collect()
+                let webhooks = self.read_items::<Webhook>("/webhooks");
+                webhooks.map(|it| it.client_config.service).collect()
             }
             _ => Vec::new(),
         };
-        references.into_iter().filter_map(NamespacedName::of)
+        services.into_iter().flatten()
     }
 
     /// Whether the object is the Secret of a ServiceAccount's token.

@@ -3,6 +3,7 @@
 //! What the source has assigned is removed, so that the target assigns its own. Each difference
 //! that a user would notice is returned as a [`Change`], for the report.
 
+use k8s_openapi::api::core::v1::LoadBalancerIngress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_rules::ingress;
 
@@ -125,11 +126,9 @@ fn rewrite_token(secret: &mut Object) -> Change {
 }
 
 fn load_balancer_addresses(service: &Object) -> impl Iterator<Item = Change> {
-    let entries = service.items("/status/loadBalancer/ingress").iter();
-    let addresses = entries.filter_map(|it| it["ip"].as_str().or(it["hostname"].as_str()));
-    addresses.map(|address| Change::LoadBalancer {
-        address: address.to_owned(),
-    })
+    let entries = service.read_items::<LoadBalancerIngress>("/status/loadBalancer/ingress");
+    let addresses = entries.filter_map(|it| it.ip.or(it.hostname));
+    addresses.map(|address| Change::LoadBalancer { address })
 }
 
 /// Gives the class of k3s' Traefik, which does not come along, to the target's built-in proxy. The

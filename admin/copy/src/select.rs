@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
+
 use crate::clusters::{Outlook, Source, Target};
 use crate::difference::Reason;
 use crate::needs::Needs;
@@ -198,6 +200,14 @@ fn cluster_wide(object: &Object, source: &Source) -> Verdict {
     }
 }
 
+/// A user, group or ServiceAccount to which a role is bound.
+#[derive(Deserialize)]
+struct Subject<'a> {
+    #[serde(default)]
+    name: &'a str,
+    namespace: Option<&'a str>,
+}
+
 /// The namespaces for whose sake a cluster-wide object exists, if the object tells.
 fn served_namespaces(object: &Object) -> Vec<&str> {
     let named = object.called_services().chain(object.release());
@@ -206,10 +216,9 @@ fn served_namespaces(object: &Object) -> Vec<&str> {
     match object.kind() {
         Kind::Volume => namespaces.extend(object.text("/spec/claimRef/namespace")),
         Kind::ClusterRoleBinding => {
-            for subject in object.items("/subjects") {
-                let group = subject["name"].as_str().unwrap_or_default();
-                let of_group = group.strip_prefix("system:serviceaccounts:");
-                namespaces.extend(subject["namespace"].as_str().or(of_group));
+            for subject in object.read_items::<Subject>("/subjects") {
+                let of_group = subject.name.strip_prefix("system:serviceaccounts:");
+                namespaces.extend(subject.namespace.or(of_group));
             }
         }
         _ => {}

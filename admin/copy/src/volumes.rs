@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use kontiki_rules::local_volumes;
+use serde::Deserialize;
 use serde_json::json;
 
 use crate::clusters::Outlook;
@@ -48,7 +49,7 @@ impl<'a> Volumes<'a> {
         let spec: PersistentVolumeSpec = volume.spec();
         let mut modes = spec.access_modes.iter().flatten();
         let has_one_writer = modes.any(|mode| mode.starts_with("ReadWriteOnce"));
-        let claim = NamespacedName::of(&volume.fields["spec"]["claimRef"]);
+        let claim = volume.read::<NamespacedName>("/spec/claimRef");
 
         if matches!(volume.text("/status/phase"), Some("Failed" | "Released")) {
             Some(Reason::Released)
@@ -104,11 +105,26 @@ pub(crate) fn rewrite_volume(volume: &mut Object) -> Change {
     }
 }
 
+/// A volume of a pod, if it is a claim's.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ClaimVolume<'a> {
+    #[serde(borrow)]
+    persistent_volume_claim: ClaimSource<'a>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ClaimSource<'a> {
+    claim_name: &'a str,
+}
+
 fn claims_of(pod: &Object) -> impl Iterator<Item = NamespacedName<'_>> {
-    pod.items("/spec/volumes").iter().filter_map(|volume| {
+    let volumes = pod.read_items::<ClaimVolume>("/spec/volumes");
+    volumes.filter_map(|volume| {
         Some(NamespacedName {
             namespace: pod.namespace()?,
-            name: volume["persistentVolumeClaim"]["claimName"].as_str()?,
+            name: volume.persistent_volume_claim.claim_name,
         })
     })
 }
