@@ -7,10 +7,11 @@
 mod entries;
 
 use std::ffi::OsString;
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command};
 use kontiki_store::config::flags;
 
@@ -103,6 +104,31 @@ pub fn expand(mut words: Vec<OsString>, program: impl Fn() -> Command) -> Result
     Ok(words)
 }
 
+/// A flag has refused the value that a file gives it.
+#[derive(Debug)]
+pub struct InvalidValue(clap::Error);
+
+impl InvalidValue {
+    /// Returns the name of the flag, without dashes in front.
+    pub fn flag(&self) -> Option<&str> {
+        let ContextValue::String(usage) = self.0.get(ContextKind::InvalidArg)? else {
+            return None;
+        };
+        usage.strip_prefix("--")?.split([' ', '=', '[']).next()
+    }
+}
+
+/// Shows clap's first paragraph. The others advise on the command line.
+impl fmt::Display for InvalidValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = self.0.to_string();
+        let first = text.split("\n\n").next().unwrap_or_default();
+        f.write_str(first.trim_start_matches("error: "))
+    }
+}
+
+impl std::error::Error for InvalidValue {}
+
 /// The words after the subcommand.
 #[derive(Clone)]
 struct Line(Vec<String>);
@@ -171,14 +197,7 @@ impl Reader<'_> {
                     ErrorKind::InvalidValue | ErrorKind::ValueValidation
                 ) =>
             {
-                let text = error.to_string();
-                bail!(
-                    "{}",
-                    text.split("\n\n")
-                        .next()
-                        .unwrap_or_default()
-                        .trim_start_matches("error: ")
-                )
+                Err(InvalidValue(error).into())
             }
             _ => Ok(words),
         }

@@ -16,6 +16,7 @@ mod report;
 mod snapshot;
 mod survey;
 
+use std::fmt;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
@@ -67,6 +68,19 @@ pub struct Options {
     #[arg(long, value_name = "FILE", default_value = "/etc/kontiki/config.yaml")]
     config: PathBuf,
 }
+
+/// Marks a failure of the `check` in [`Options::run`] that the pod or service network causes. No
+/// `--accept` helps with that.
+#[derive(Debug)]
+pub struct NetworkError(pub anyhow::Error);
+
+impl fmt::Display for NetworkError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:#}", self.0)
+    }
+}
+
+impl std::error::Error for NetworkError {}
 
 /// An import that has been checked, and has changed nothing yet.
 struct Plan {
@@ -137,7 +151,7 @@ impl Options {
             // The operator has never seen the draft.
             let why =
                 format!("{error:#}").replace(&*draft.path().to_string_lossy(), "the old settings");
-            let advice = if why.contains("-network") {
+            let advice = if error.is::<NetworkError>() {
                 ""
             } else {
                 ". --accept leaves out a flag's file"

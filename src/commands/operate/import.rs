@@ -6,6 +6,11 @@ use anyhow::{Context, Result, ensure};
 use kontiki_admin::confirm::Confirm;
 use kontiki_admin::kubeconfig::Source;
 use kontiki_admin::net;
+use kontiki_backup::import::NetworkError;
+use kontiki_control::cluster_settings::{POD_NETWORK, SERVICE_NETWORK};
+
+use crate::commands::run::control::shared::SettingsError;
+use crate::process::config_file::InvalidValue;
 
 const OF_SNAPSHOT: &str = "From a snapshot";
 const OF_API: &str = "Through the API, into the cluster of --kubeconfig";
@@ -43,9 +48,26 @@ pub fn run(arguments: &Arguments, check: &dyn Fn(&Path) -> Result<()>) -> Result
     match &arguments.snapshot {
         Some(snapshot) => {
             let confirm = (!arguments.dry_run).then_some(arguments.confirm);
-            arguments.kubeadm.run(snapshot, confirm, check)
+            let check = |file: &Path| check(file).map_err(mark_network_error);
+            arguments.kubeadm.run(snapshot, confirm, &check)
         }
         None => net::current_thread()?.block_on(arguments.copy()),
+    }
+}
+
+/// Tells the import that the networks are at fault, so that it does not advise `--accept`.
+fn mark_network_error(error: anyhow::Error) -> anyhow::Error {
+    let flag = error.downcast_ref().and_then(InvalidValue::flag);
+    let is_invalid = matches!(flag, Some(POD_NETWORK | SERVICE_NETWORK));
+    let is_unfit = matches!(
+        error.downcast_ref(),
+        Some(SettingsError::NetworksOverlap { .. } | SettingsError::NoIpv6ForPods)
+    );
+
+    if is_invalid || is_unfit {
+        NetworkError(error).into()
+    } else {
+        error
     }
 }
 
@@ -74,5 +96,32 @@ impl Arguments {
         }
         // Even an empty plan is applied, because that fails if the source has not listed a kind.
         plan.apply().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_networks_make_a_network_error() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (settings, is_network_error) in [
+            ("pod-network: nonsense", true),
+            (
+                "pod-network: 10.0.0.0/16\nservice-network: 10.0.0.0/24",
+                true,
+            ),
+            ("authorization-config: /missing/pod-network.yaml", false),
+        ] {
+            std::fs::write(&file, settings).unwrap();
+            let error = crate::check_server_config(file.path()).unwrap_err();
+            let text = format!("{error:#}");
+
+            let marked = mark_network_error(error);
+
+            assert_eq!(marked.is::<NetworkError>(), is_network_error, "{text}");
+            assert_eq!(format!("{marked:#}"), text);
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 pub mod access;
 mod audit;
-mod shared;
+pub mod shared;
 mod token_webhook;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -129,7 +129,7 @@ impl Settings {
 
     pub fn check_shared(&self) -> Result<()> {
         let mut config = self.config((Ipv4Addr::UNSPECIFIED, API_PORT).into(), Path::new(""));
-        shared::apply(&self.shared.flags(), &mut config).map_err(anyhow::Error::msg)
+        Ok(shared::apply(&self.shared.flags(), &mut config)?)
     }
 
     /// `None` when `shutdown` comes before the store has a leader.
@@ -143,14 +143,16 @@ impl Settings {
         config.audit = self.access.open_audit_log()?;
 
         let server = format!("{}:{}", net::host_name()?, config.listen.port());
-        let check = |flags: &Flags| shared::apply(flags, &mut config.clone());
+        let check = |flags: &Flags| {
+            shared::apply(flags, &mut config.clone()).map_err(|error| error.to_string())
+        };
         let given = self.shared.flags();
         let adopting = cluster_settings::adopt(&storage, &given, &server, check);
         let Some(flags) = shutdown.run_until_cancelled(adopting).await else {
             return Ok(None);
         };
         let flags = flags.map_err(anyhow::Error::msg)?;
-        shared::apply(&flags, &mut config).map_err(anyhow::Error::msg)?;
+        shared::apply(&flags, &mut config)?;
 
         let comparing = cluster_settings::report_changes(storage.clone(), flags);
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(comparing));

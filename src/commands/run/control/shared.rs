@@ -193,8 +193,26 @@ impl Settings {
     }
 }
 
+/// Why the cluster's settings cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingsError {
+    #[error("the cluster's --{0} cannot be read: give the flag")]
+    Unreadable(&'static str),
+    #[error("--pod-network and --service-network overlap: {pods} and {services}")]
+    NetworksOverlap { pods: String, services: String },
+    #[error("--service-network has an IPv6 network, so --pod-network needs one too")]
+    NoIpv6ForPods,
+    #[error("--{POOL} is for the load balancer that --{DISABLE} turns off")]
+    UnusedPool,
+    #[error("--{API_ADDRESS} {address} {reason}")]
+    ApiAddress {
+        address: Ipv4Addr,
+        reason: &'static str,
+    },
+}
+
 /// Sets the cluster's settings in a configuration that has the defaults.
-pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
+pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), SettingsError> {
     let pods: PodNetwork = parse(flags, POD_NETWORK)?.unwrap_or_default();
     let services = parse(flags, SERVICE_NETWORK)?.unwrap_or(config.ranges.services);
     if pods
@@ -203,16 +221,13 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
         .zip(services.iter())
         .any(|(pods, services)| pods.overlaps(services))
     {
-        let pods = text_of(pods.0);
-        let services = text_of(services);
-        return Err(format!(
-            "--pod-network and --service-network overlap: {pods} and {services}"
-        ));
+        return Err(SettingsError::NetworksOverlap {
+            pods: text_of(pods.0),
+            services: text_of(services),
+        });
     }
     if services.ipv6.is_some() && pods.0.ipv6.is_none() {
-        return Err(
-            "--service-network has an IPv6 network, so --pod-network needs one too".to_owned(),
-        );
+        return Err(SettingsError::NoIpv6ForPods);
     }
 
     let pool = flags
@@ -220,12 +235,12 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
         .into_iter()
         .flat_map(|pool| pool.split(','))
         .map(ipv4_network);
-    let pool: Vec<Network> = pool.collect::<Result<_, _>>().map_err(|_| invalid(POOL))?;
+    let pool: Vec<Network> = pool
+        .collect::<Result<_, _>>()
+        .map_err(|_| SettingsError::Unreadable(POOL))?;
     let disabled = Disabled::from_text(flags.get(DISABLE).map_or("", String::as_str));
     if disabled.contains(Part::LoadBalancer) && !pool.is_empty() {
-        return Err(format!(
-            "--{POOL} is for the load balancer that --{DISABLE} turns off"
-        ));
+        return Err(SettingsError::UnusedPool);
     }
     config.controllers.disabled = disabled;
 
@@ -236,11 +251,12 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
     config.api_address = parse(flags, API_ADDRESS)?;
     if let Some(address) = config.api_address {
         check_api_address(address, config)
-            .map_err(|reason| format!("--{API_ADDRESS} {address} {reason}"))?;
+            .map_err(|reason| SettingsError::ApiAddress { address, reason })?;
     }
 
     if let Some(text) = flags.get(NODE_PORT_RANGE) {
-        config.ranges.node_ports = port_range(text).map_err(|_| invalid(NODE_PORT_RANGE))?;
+        config.ranges.node_ports =
+            port_range(text).map_err(|_| SettingsError::Unreadable(NODE_PORT_RANGE))?;
     }
     if let Some(domain) = flags.get(CLUSTER_DOMAIN) {
         config
@@ -258,7 +274,8 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
         config.history_size_max = usize::from(size) << 20;
     }
     if let Some(text) = flags.get(HISTORY_RETENTION) {
-        config.history_retention = retention(text).map_err(|_| invalid(HISTORY_RETENTION))?;
+        config.history_retention =
+            retention(text).map_err(|_| SettingsError::Unreadable(HISTORY_RETENTION))?;
     }
 
     let list = |flag: &str| {
@@ -296,15 +313,11 @@ fn check_api_address(address: Ipv4Addr, config: &ControlConfig) -> Result<(), &'
     }
 }
 
-fn parse<T: FromStr>(flags: &Flags, flag: &str) -> Result<Option<T>, String> {
+fn parse<T: FromStr>(flags: &Flags, flag: &'static str) -> Result<Option<T>, SettingsError> {
     flags
         .get(flag)
-        .map(|text| text.parse().map_err(|_| invalid(flag)))
+        .map(|text| text.parse().map_err(|_| SettingsError::Unreadable(flag)))
         .transpose()
-}
-
-fn invalid(flag: &str) -> String {
-    format!("the cluster's --{flag} cannot be read: give the flag")
 }
 
 #[cfg(test)]
