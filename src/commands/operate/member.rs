@@ -188,6 +188,7 @@ fn next_steps(member: &Member) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::inspect::status::report::MemberState;
 
     /// A capital letter is the leader, `-` marks a server that is down, and `~` one that stalls.
     fn removal(servers: &str, name: &str) -> String {
@@ -196,9 +197,9 @@ mod tests {
             id: String::new(),
             peer_urls: vec!["https://x".to_owned()],
             state: if word.starts_with(char::is_uppercase) {
-                "leader".to_owned()
+                MemberState::Leader
             } else {
-                "follower".to_owned()
+                MemberState::Follower
             },
             is_followed: false,
             silence: None,

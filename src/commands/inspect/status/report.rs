@@ -70,8 +70,7 @@ pub struct Member {
     pub name: String,
     pub id: String,
     pub peer_urls: Vec<String>,
-    /// `leader`, `follower`, `learner`, `unstarted` or `down`; `up` for an older release.
-    pub state: String,
+    pub state: MemberState,
     pub is_voter: bool,
     pub is_up: bool,
     /// Whether the member answers, but stores no entries.
@@ -91,6 +90,35 @@ pub struct Member {
     pub database_bytes: Option<u64>,
     pub quota_bytes: Option<u64>,
     pub usage: Option<Usage>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MemberState {
+    Leader,
+    Follower,
+    Learner,
+    Unstarted,
+    Down,
+    /// The member runs an older release, which does not say who leads.
+    Up,
+    /// A later release has reported a state that this one does not know.
+    #[serde(untagged)]
+    Other(String),
+}
+
+impl MemberState {
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::Learner => "learner",
+            Self::Unstarted => "unstarted",
+            Self::Down => "down",
+            Self::Up => "up",
+            Self::Other(name) => name,
+        }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -130,13 +158,13 @@ impl Member {
             });
             let is_followed = newest(asked).is_some_and(|newest| newest.leader == Some(listed.id));
             let state = match overview {
-                _ if listed.name.is_empty() => "unstarted",
-                _ if !one.is_up() => "down",
-                _ if !is_voter => "learner",
-                _ if is_followed => "leader",
-                Some(_) => "follower",
-                None if newest(asked).is_some() => "follower",
-                None => "up",
+                _ if listed.name.is_empty() => MemberState::Unstarted,
+                _ if !one.is_up() => MemberState::Down,
+                _ if !is_voter => MemberState::Learner,
+                _ if is_followed => MemberState::Leader,
+                Some(_) => MemberState::Follower,
+                None if newest(asked).is_some() => MemberState::Follower,
+                None => MemberState::Up,
             };
             let release =
                 overview.map_or_else(|| OLDER.to_owned(), |overview| Note::of(overview).release);
@@ -145,7 +173,7 @@ impl Member {
                 name: listed.name.clone(),
                 id: listed.id.to_string(),
                 peer_urls: listed.peer_urls.clone(),
-                state: state.to_owned(),
+                state,
                 is_voter,
                 is_up: one.is_up(),
                 is_stalled: one.stall.is_some(),
@@ -177,7 +205,7 @@ impl Member {
     /// wrong clock, goes on over its old ones.
     fn may_lead_unseen(&self) -> bool {
         let is_alive = matches!(self.silence, Some(Silence::Clock | Silence::Hung));
-        self.state == "up" || (self.is_followed && is_alive)
+        self.state == MemberState::Up || (self.is_followed && is_alive)
     }
 
     fn removal(&self) -> String {
@@ -208,7 +236,7 @@ impl Quorum {
 
         let leader = members
             .iter()
-            .find(|member| member.state == "leader")
+            .find(|member| member.state == MemberState::Leader)
             .map(|member| member.name.clone());
         let may_have_leader = leader.is_some() || members.iter().any(Member::may_lead_unseen);
         let has_quorum = working > voters / 2 && may_have_leader;

@@ -5,7 +5,7 @@ use kontiki_admin::text::{age, size, table, titled_table};
 use kontiki_rules::text::escaped;
 use kontiki_store::maintenance::usage::Usage;
 
-use super::report::{Member, NodeRow, Quorum, Report, Severity};
+use super::report::{Member, MemberState, NodeRow, Quorum, Report, Severity};
 
 /// More nodes are only counted; the problems name those that matter.
 const NODE_ROWS_MAX: usize = 20;
@@ -60,7 +60,7 @@ pub fn report(report: &Report, now: Timestamp) -> String {
     let leader = report
         .members
         .iter()
-        .find(|member| member.state == "leader");
+        .find(|member| member.state == MemberState::Leader);
     parts.extend(leader.and_then(|leader| usage(leader.usage.as_ref()?)));
 
     parts.extend(
@@ -131,7 +131,7 @@ pub fn members(members: &[Member]) -> String {
             Some(member.name.clone()).filter(|name| !name.is_empty()),
             Some(member.id.clone()),
             Some(member.peer_urls.join(",")),
-            Some(member.state.clone()),
+            Some(member.state.name().to_owned()),
             member.lag.map(|lag| lag.to_string()),
             member.release.clone(),
             member.database_bytes.map(size),
