@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::clean_up::AT_ONCE;
-use super::client::{Event, Verb};
+use super::client::{Event, EventType, Verb};
 use super::nodes::{Changes, NODES, Nodes, Shared, write};
 use super::turn::{Turn, concurrently};
 
@@ -127,7 +127,7 @@ impl Agents {
                 serde_json::from_slice(changes.next().await?)?;
             // A DaemonSet's pod may tolerate every taint. It must never look as if it ran.
             if pod.metadata.namespace == self.namespace {
-                self.act(&pod, kind == "DELETED", &mut writes);
+                self.act(&pod, kind == EventType::Deleted, &mut writes);
             }
             changes.version = pod.metadata.resource_version.to_owned();
             while writes.try_join_next().is_some() {}

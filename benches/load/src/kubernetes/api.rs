@@ -4,7 +4,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::clean_up::LABEL;
-use super::client::Verb;
+use super::client::{Verb, Watched};
 use super::nodes::{Fleet, Nodes};
 use super::turn::{CLIENTS, Turn, concurrently};
 
@@ -216,14 +216,7 @@ async fn definitions(turn: &Turn<'_>) -> Result<()> {
         })
     };
 
-    let is_established = |definition: &Value| {
-        let mut conditions = definition["status"]["conditions"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        conditions
-            .any(|condition| condition["type"] == "Established" && condition["status"] == "True")
-    };
+    let is_established = |definition: &Watched| definition.status.is_true("Established");
 
     let count = turn.shrink.of(500);
     let mut watch = turn.client.watch(DEFINITIONS, &turn.selector()).await?;

@@ -224,10 +224,55 @@ impl std::fmt::Display for Refusal {
 impl std::error::Error for Refusal {}
 
 #[derive(Deserialize)]
-pub(crate) struct Event<'a, T> {
+pub(crate) struct Event<T> {
     #[serde(rename = "type")]
-    pub kind: &'a str,
+    pub kind: EventType,
     pub object: T,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub(crate) enum EventType {
+    Deleted,
+    #[serde(other)]
+    Other,
+}
+
+/// What [`Watch::until`] reads of an object of any kind.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Watched {
+    pub metadata: Identity,
+    /// The object that an Event is about.
+    pub involved_object: Identity,
+    pub status: Status,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Identity {
+    pub name: String,
+    pub uid: String,
+}
+
+#[derive(Default, Deserialize)]
+pub(crate) struct Status {
+    /// A new CustomResourceDefinition has `null` here.
+    conditions: Option<Vec<Condition>>,
+}
+
+#[derive(Deserialize)]
+struct Condition {
+    #[serde(rename = "type")]
+    kind: String,
+    status: String,
+}
+
+impl Status {
+    pub(crate) fn is_true(&self, condition: &str) -> bool {
+        let mut conditions = self.conditions.iter().flatten();
+        conditions.any(|it| it.kind == condition && it.status == "True")
+    }
 }
 
 impl Watch {
@@ -270,13 +315,13 @@ impl Watch {
     pub(crate) async fn until(
         &mut self,
         count: u32,
-        condition: impl Fn(&Value) -> bool,
+        condition: impl Fn(&Watched) -> bool,
     ) -> Result<()> {
         let mut seen = std::collections::HashSet::new();
         while seen.len() < count as usize {
-            let Event::<Value> { object, .. } = serde_json::from_slice(self.event().await?)?;
+            let Event::<Watched> { object, .. } = serde_json::from_slice(self.event().await?)?;
             if condition(&object) {
-                seen.insert(object["metadata"]["uid"].to_string());
+                seen.insert(object.metadata.uid);
             }
         }
         Ok(())

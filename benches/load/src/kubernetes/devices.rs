@@ -9,7 +9,7 @@ use anyhow::{Result, bail, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::client::is_not_found;
+use super::client::{Identity, is_not_found};
 use super::turn::{Turn, concurrently};
 
 pub(crate) const CLASSES: &str = "/apis/resource.k8s.io/v1/deviceclasses";
@@ -21,7 +21,38 @@ const DEVICES_PER_SLICE_MAX: usize = 128;
 
 #[derive(Deserialize)]
 struct Claims {
-    items: Vec<Value>,
+    items: Vec<Claim>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Claim {
+    metadata: Identity,
+    status: ClaimStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ClaimStatus {
+    allocation: Allocation,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Allocation {
+    devices: Devices,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Devices {
+    results: Vec<Allocated>,
+}
+
+#[derive(PartialEq, Eq, Hash, Deserialize)]
+struct Allocated {
+    pool: String,
+    device: String,
 }
 
 pub(crate) async fn is_served(turn: &Turn<'_>) -> Result<bool> {
@@ -99,20 +130,24 @@ pub(crate) async fn verify(turn: &Turn<'_>, pods: u32) -> Result<()> {
     check(&claims.items, pods)
 }
 
-fn check(claims: &[Value], pods: u32) -> Result<()> {
+fn check(claims: &[Claim], pods: u32) -> Result<()> {
     let count = claims.len();
     ensure!(count == pods as usize, "{pods} pods have {count} claims");
 
     let mut taken = HashSet::new();
     for claim in claims {
-        let name = &claim["metadata"]["name"];
-        let results = claim["status"]["allocation"]["devices"]["results"].as_array();
-        let Some([result]) = results.map(Vec::as_slice) else {
-            bail!("claim {name} does not have exactly one device");
+        let [result] = &claim.status.allocation.devices.results[..] else {
+            bail!(
+                "claim {:?} does not have exactly one device",
+                claim.metadata.name
+            );
         };
 
-        let device = format!("device {} of pool {}", result["device"], result["pool"]);
-        ensure!(taken.insert(device.clone()), "{device} is allocated twice");
+        let Allocated { pool, device } = result;
+        ensure!(
+            taken.insert(result),
+            "device {device:?} of pool {pool:?} is allocated twice"
+        );
     }
     Ok(())
 }
@@ -127,6 +162,7 @@ mod tests {
             let results = json!([{"pool": pool, "device": "gpu-0"}]);
             json!({"status": {"allocation": {"devices": {"results": results}}}})
         };
+        let check = |claims: &[Value], pods| check(&Vec::deserialize(json!(claims)).unwrap(), pods);
         let error = |claims: &[Value]| check(claims, 2).unwrap_err().to_string();
 
         check(&[on("a"), on("b")], 2).unwrap();

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
 use super::clean_up::LABEL;
-use super::client::{Client, Event, Verb, WAIT_TIMEOUT, Watch};
+use super::client::{Client, Event, EventType, Status, Verb, WAIT_TIMEOUT, Watch};
 use super::turn::{CLIENTS, Record, Turn, concurrently};
 
 pub(crate) const NODES: &str = "/api/v1/nodes";
@@ -290,19 +290,6 @@ struct Spec {
     taints: Vec<serde::de::IgnoredAny>,
 }
 
-#[derive(Default, Deserialize)]
-struct Status {
-    #[serde(default)]
-    conditions: Vec<Condition>,
-}
-
-#[derive(Deserialize)]
-struct Condition {
-    #[serde(rename = "type")]
-    kind: String,
-    status: String,
-}
-
 #[derive(Default)]
 struct NodeState {
     is_schedulable: bool,
@@ -328,15 +315,12 @@ async fn observe(shared: Rc<Shared>, mut changes: Changes) -> Result<()> {
             status,
         } = object;
         anyhow::ensure!(
-            kind != "DELETED",
+            kind != EventType::Deleted,
             "somebody has deleted the simulated node {name}"
         );
         changes.version = resource_version;
 
-        let is_dead = !status
-            .conditions
-            .iter()
-            .any(|ready| ready.kind == "Ready" && ready.status == "True");
+        let is_dead = !status.is_true("Ready");
         // The one taint is the benchmark's own.
         let is_schedulable = !is_dead && spec.taints.len() == 1;
 

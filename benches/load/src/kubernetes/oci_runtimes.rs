@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::turn::{Turn, latency_of};
@@ -22,6 +23,13 @@ pub(crate) fn run(turn: &Turn<'_>, image: &Path, count: u32) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// An entry of a docker archive's `manifest.json`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Image {
+    layers: Vec<String>,
 }
 
 /// The export has one format, whichever the image has. Whiteouts make no difference to the time.
@@ -40,12 +48,8 @@ fn unpack(image: &Path, bundle: &Path) -> Result<()> {
     succeed(bundle, Command::new("tar").args(["-xf", "image.tar"]))?;
 
     fs::create_dir(bundle.join("rootfs"))?;
-    let manifest: Value = serde_json::from_slice(&fs::read(bundle.join("manifest.json"))?)?;
-    let mut layers = manifest[0]["Layers"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str);
+    let images: Vec<Image> = serde_json::from_slice(&fs::read(bundle.join("manifest.json"))?)?;
+    let mut layers = images.first().into_iter().flat_map(|image| &image.layers);
     layers.try_for_each(|layer| {
         succeed(
             bundle,

@@ -6,8 +6,10 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use jiff::Timestamp;
+use serde::Deserialize;
 use serde_json::Value;
 
+use super::client::Identity;
 use super::results::Figure;
 use super::turn::{Turn, concurrently, latency_of};
 use super::{api, oci_runtimes};
@@ -87,12 +89,10 @@ async fn singles(turn: &Turn<'_>, options: &Options, count: u32) -> Result<()> {
         turn.client
             .create(&pods, &pod(turn, options, &name))
             .await?;
-        running
-            .until(1, |pod| pod["metadata"]["name"] == name)
-            .await?;
+        running.until(1, |pod| pod.metadata.name == name).await?;
         whole.push(start.elapsed());
         events
-            .until(1, |event| event["involvedObject"]["name"] == name)
+            .until(1, |event| event.involved_object.name == name)
             .await?;
     }
 
@@ -107,15 +107,31 @@ async fn singles(turn: &Turn<'_>, options: &Options, count: u32) -> Result<()> {
     Ok(())
 }
 
+#[derive(Deserialize)]
+struct Pods {
+    items: Vec<Pod>,
+}
+
+#[derive(Deserialize)]
+struct Pod {
+    metadata: Identity,
+    spec: PodSpec,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodSpec {
+    #[serde(default)]
+    node_name: String,
+}
+
 async fn report_timelines(turn: &Turn<'_>) -> Result<()> {
+    let pods: Pods = turn.client.read(&turn.path("pods")).await?;
+
     let mut times = Vec::new();
-    for pod in turn.client.read::<Value>(&turn.path("pods")).await?["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
-    {
-        let [node, uid] = [&pod["spec"]["nodeName"], &pod["metadata"]["uid"]]
-            .map(|text| text.as_str().unwrap_or_default());
+    for pod in pods.items {
+        let node = pod.spec.node_name;
+        let uid = pod.metadata.uid;
         let stages: Vec<(String, String)> = turn
             .client
             .read(&format!("/api/v1/nodes/{node}/proxy/pods/{uid}/timeline"))
@@ -150,7 +166,7 @@ async fn burst(turn: &Turn<'_>, options: &Options, count: u32) -> Result<()> {
             .create(&pods, &pod(turn, options, &format!("burst-{number}")))
             .await
     };
-    let all_run = running.until(count, |pod| pod["metadata"]["name"] != "first");
+    let all_run = running.until(count, |pod| pod.metadata.name != "first");
     tokio::try_join!(concurrently("creating pods", count, create), all_run)?;
 
     let place = if turn.cluster.agents.len() == 2 {

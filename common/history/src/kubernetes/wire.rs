@@ -6,6 +6,7 @@
 use http::Method;
 use http::header::CONTENT_TYPE;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
@@ -37,6 +38,62 @@ pub(super) enum Line {
     /// The server no longer has the changes that the watch needs.
     Expired,
     Error,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "type", content = "object", rename_all = "UPPERCASE")]
+enum WatchEvent {
+    Added(ConfigMap),
+    Modified(ConfigMap),
+    Deleted(ConfigMap),
+    Bookmark(ConfigMap),
+    Error(Status),
+}
+
+#[derive(Deserialize)]
+struct ConfigMapList {
+    metadata: Metadata,
+    items: Vec<ConfigMap>,
+}
+
+/// Its fields are optional, because bookmarks and the ConfigMaps of others lack most of them.
+#[derive(Deserialize)]
+struct ConfigMap {
+    metadata: Metadata,
+    data: Option<Data>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata {
+    name: Option<String>,
+    uid: Option<String>,
+    resource_version: Option<String>,
+    annotations: Option<Annotations>,
+}
+
+#[derive(Deserialize)]
+struct Annotations {
+    #[serde(rename = "k8s.io/initial-events-end")]
+    initial_events_end: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Data {
+    count: Option<String>,
+    older: Option<String>,
+    newer: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Status {
+    code: Option<u16>,
+    details: Option<Details>,
+}
+
+#[derive(Deserialize)]
+struct Details {
+    uid: Option<String>,
 }
 
 impl Collection {
@@ -166,24 +223,28 @@ fn config_map(metadata: Value, content: Content) -> Value {
 pub(super) fn response(request: &Request, body: &Value) -> Option<Response> {
     match request {
         Request::List(_) => list(body).map(Response::List),
-        Request::Delete { .. } => uid(&body["details"]).map(Response::Deleted),
+        Request::Delete { .. } => {
+            let uid = Status::deserialize(body).ok()?.details?.uid?;
+            Some(Response::Deleted(Uid(uid)))
+        }
         Request::Get { .. }
         | Request::Create { .. }
         | Request::Generate { .. }
         | Request::Update { .. }
         | Request::SetCount { .. }
-        | Request::Append { .. } => object(body).map(Response::Object),
+        | Request::Append { .. } => ConfigMap::deserialize(body)
+            .ok()?
+            .object()
+            .map(Response::Object),
     }
 }
 
 pub(super) fn list(body: &Value) -> Option<List> {
-    let own = body["items"]
-        .as_array()?
-        .iter()
-        .filter(|it| !is_foreign(it));
+    let list = ConfigMapList::deserialize(body).ok()?;
+    let own = list.items.into_iter().filter(|it| !it.is_foreign());
     Some(List {
-        version: version(body)?,
-        objects: own.map(object).collect::<Option<_>>()?,
+        version: list.metadata.version()?,
+        objects: own.map(ConfigMap::object).collect::<Option<_>>()?,
     })
 }
 
@@ -193,57 +254,60 @@ pub(super) fn continue_token(page: &Value) -> Option<&str> {
 }
 
 pub(super) fn line(text: &[u8]) -> Option<Line> {
-    let event: Value = serde_json::from_slice(text).ok()?;
-    let body = &event["object"];
-    let ends_initial = body["metadata"]["annotations"]["k8s.io/initial-events-end"] == "true";
-
-    let event_type = match event["type"].as_str()? {
-        "ADDED" => EventType::Added,
-        "MODIFIED" => EventType::Modified,
-        "DELETED" => EventType::Deleted,
-        "BOOKMARK" if ends_initial => return version(body).map(Line::InitialEventsEnd),
-        "BOOKMARK" => return Some(Line::Delivery(Delivery::Bookmark(version(body)?))),
-        "ERROR" if body["code"] == GONE => return Some(Line::Expired),
-        "ERROR" => return Some(Line::Error),
-        _ => return None,
+    let (event_type, map) = match serde_json::from_slice(text).ok()? {
+        WatchEvent::Added(map) => (EventType::Added, map),
+        WatchEvent::Modified(map) => (EventType::Modified, map),
+        WatchEvent::Deleted(map) => (EventType::Deleted, map),
+        WatchEvent::Bookmark(map) => return bookmark(map.metadata),
+        WatchEvent::Error(status) if status.code == Some(GONE) => return Some(Line::Expired),
+        WatchEvent::Error(_) => return Some(Line::Error),
     };
-    if is_foreign(body) {
+    if map.is_foreign() {
         return Some(Line::Foreign);
     }
 
-    let object = object(body)?;
+    let object = map.object()?;
     Some(Line::Delivery(Delivery::Event(Event {
         event_type,
         object,
     })))
 }
 
-fn is_foreign(body: &Value) -> bool {
-    let name = body["metadata"]["name"].as_str();
-    name.is_some_and(|name| !name.starts_with(Name::PREFIX))
-}
-
-fn object(body: &Value) -> Option<Object> {
-    let data = &body["data"];
-    Some(Object {
-        name: Name(body["metadata"]["name"].as_str()?.to_owned()),
-        uid: uid(&body["metadata"])?,
-        version: version(body)?,
-        content: Content {
-            count: number(&data["count"])?,
-            marks: [Mark(number(&data["older"])?), Mark(number(&data["newer"])?)],
-        },
+fn bookmark(metadata: Metadata) -> Option<Line> {
+    let version = metadata.version()?;
+    let end = metadata.annotations.and_then(|it| it.initial_events_end);
+    Some(if end.as_deref() == Some("true") {
+        Line::InitialEventsEnd(version)
+    } else {
+        Line::Delivery(Delivery::Bookmark(version))
     })
 }
 
-fn uid(parent: &Value) -> Option<Uid> {
-    Some(Uid(parent["uid"].as_str()?.to_owned()))
+impl ConfigMap {
+    fn is_foreign(&self) -> bool {
+        let name = self.metadata.name.as_ref();
+        name.is_some_and(|name| !name.starts_with(Name::PREFIX))
+    }
+
+    fn object(self) -> Option<Object> {
+        let number = |text: Option<String>| text?.parse().ok();
+        let data = self.data?;
+
+        Some(Object {
+            version: self.metadata.version()?,
+            name: Name(self.metadata.name?),
+            uid: Uid(self.metadata.uid?),
+            content: Content {
+                count: number(data.count)?,
+                marks: [Mark(number(data.older)?), Mark(number(data.newer)?)],
+            },
+        })
+    }
 }
 
-fn version(body: &Value) -> Option<ResourceVersion> {
-    number(&body["metadata"]["resourceVersion"]).map(ResourceVersion)
-}
-
-fn number(text: &Value) -> Option<u64> {
-    text.as_str()?.parse().ok()
+impl Metadata {
+    fn version(&self) -> Option<ResourceVersion> {
+        let version = self.resource_version.as_ref()?;
+        version.parse().ok().map(ResourceVersion)
+    }
 }
