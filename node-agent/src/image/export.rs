@@ -13,6 +13,7 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::buffer::spare_capacity;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 use tar::{Builder, EntryType, Header};
 
@@ -25,6 +26,29 @@ use super::store::ImageStore;
 
 /// The kernel's limit for the names of a file's extended attributes, and for each value.
 const XATTR_BYTES_MAX: usize = 64 << 10;
+
+/// The OCI descriptor of a blob in the archive.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Blob {
+    media_type: String,
+    digest: String,
+    size: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    annotations: Option<Annotations>,
+}
+
+#[derive(Serialize)]
+struct Annotations {
+    #[serde(rename = "org.opencontainers.image.ref.name")]
+    name: String,
+}
+
+impl Blob {
+    fn path(&self) -> String {
+        format!("blobs/{}", self.digest.replace(':', "/"))
+    }
+}
 
 /// # Errors
 /// If there is no such image, or I/O fails.
@@ -55,11 +79,9 @@ pub fn export(store: &ImageStore, name: &Reference, out: impl Write) -> io::Resu
     let manifest = json!({"schemaVersion": 2, "config": config, "layers": layers});
     let mut manifest = add_document(&mut archive, "manifest.v1+json", &manifest)?;
     let tags = Vec::from_iter(name.digest.is_none().then(|| name.to_string()));
-    if let Some(tag) = tags.first() {
-        manifest["annotations"] = json!({"org.opencontainers.image.ref.name": tag});
-    }
+    manifest.annotations = tags.first().cloned().map(|name| Annotations { name });
 
-    let layers: Vec<_> = layers.iter().map(blob_path).collect();
+    let layers: Vec<_> = layers.iter().map(Blob::path).collect();
     for (path, document) in [
         ("oci-layout", json!({"imageLayoutVersion": "1.0.0"})),
         (
@@ -68,7 +90,7 @@ pub fn export(store: &ImageStore, name: &Reference, out: impl Write) -> io::Resu
         ),
         (
             "manifest.json",
-            json!([{"Config": blob_path(&config), "RepoTags": tags, "Layers": layers}]),
+            json!([{"Config": config.path(), "RepoTags": tags, "Layers": layers}]),
         ),
     ] {
         let text = document.to_string();
@@ -77,7 +99,7 @@ pub fn export(store: &ImageStore, name: &Reference, out: impl Write) -> io::Resu
     archive.into_inner()?.flush()
 }
 
-fn configuration(config: &ImageConfig, layers: &[Value]) -> Value {
+fn configuration(config: &ImageConfig, layers: &[Blob]) -> Value {
     let ImageConfig {
         env,
         entrypoint,
@@ -98,7 +120,7 @@ fn configuration(config: &ImageConfig, layers: &[Value]) -> Value {
             "StopSignal": stop_signal, "Volumes": volumes,
         },
         // The layers are not compressed, so their digests are also their diffIDs.
-        "rootfs": {"type": "layers", "diff_ids": Vec::from_iter(layers.iter().map(|layer| &layer["digest"]))},
+        "rootfs": {"type": "layers", "diff_ids": Vec::from_iter(layers.iter().map(|layer| &layer.digest))},
     })
 }
 
@@ -106,7 +128,7 @@ fn add_document(
     archive: &mut Builder<impl Write>,
     kind: &str,
     document: &Value,
-) -> io::Result<Value> {
+) -> io::Result<Blob> {
     let bytes = document.to_string().into_bytes();
     add_blob(
         archive,
@@ -117,27 +139,21 @@ fn add_document(
     )
 }
 
-/// Returns the blob's descriptor.
 fn add_blob(
     archive: &mut Builder<impl Write>,
     kind: &str,
     digest: &str,
     size: u64,
     data: impl Read,
-) -> io::Result<Value> {
-    let descriptor = json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": digest, "size": size});
-    archive.append_data(&mut file_header(size), blob_path(&descriptor), data)?;
-    Ok(descriptor)
-}
-
-fn blob_path(descriptor: &Value) -> String {
-    format!(
-        "blobs/{}",
-        descriptor["digest"]
-            .as_str()
-            .unwrap_or_default()
-            .replace(':', "/")
-    )
+) -> io::Result<Blob> {
+    let blob = Blob {
+        media_type: format!("application/vnd.oci.image.{kind}"),
+        digest: digest.to_owned(),
+        size,
+        annotations: None,
+    };
+    archive.append_data(&mut file_header(size), blob.path(), data)?;
+    Ok(blob)
 }
 
 fn file_header(size: u64) -> Header {

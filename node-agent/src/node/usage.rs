@@ -6,13 +6,17 @@
 pub(crate) mod disks;
 pub(crate) mod driver;
 pub(crate) mod metrics;
+mod summary;
 mod traffic;
 
 use std::sync::Arc;
 
 use k8s_openapi::jiff::Timestamp;
-use serde_json::{Value, json};
 
+use self::summary::{
+    ContainerStats, CpuStats, MemoryStats, NodeStats, PodReference, PodStats, ProcessStats,
+    Summary, UsageStats,
+};
 use crate::limits::USAGE_WINDOW_MIN;
 use crate::runtime::Usage;
 
@@ -73,53 +77,62 @@ struct Earlier {
 }
 
 impl Report {
-    /// `/stats/summary`, with the fields that are known.
-    ///
-    /// `window` is an addition: the time over which `usageNanoCores` is the average. API servers
-    /// publish it.
-    pub(crate) fn summary(&self) -> Value {
+    /// Returns `/stats/summary`, without file systems and traffic.
+    pub(crate) fn summary(&self) -> Summary {
         let earlier = self.base.as_ref().map(|base| Earlier {
             at: base.at,
             cpu_ns: base.node.cpu_ns,
         });
-        let mut node = self.stats(&self.current.node, earlier);
-        node["nodeName"] = self.node_name.as_str().into();
-        let pods: Vec<Value> = self.current.pods.iter().map(|pod| self.pod(pod)).collect();
-        json!({"node": node, "pods": pods})
+        let node = NodeStats {
+            usage: self.stats(&self.current.node, earlier),
+            node_name: self.node_name.clone(),
+            fs: None,
+            network: None,
+        };
+
+        let pods = self.current.pods.iter().map(|pod| self.pod(pod)).collect();
+        Summary { node, pods }
     }
 
-    fn pod(&self, pod: &PodAccount) -> Value {
+    fn pod(&self, pod: &PodAccount) -> PodStats {
         let before = self
             .base
             .iter()
             .flat_map(|base| &base.pods)
             .find(|before| before.total.id == pod.total.id);
-        let containers: Vec<Value> = pod
-            .containers
-            .iter()
-            .map(|container| {
-                let before = before.and_then(|pod| {
-                    pod.containers
-                        .iter()
-                        .find(|before| before.id == container.id)
-                });
-                let mut stats = self.stats(&container.usage, Some(self.earlier(container, before)));
-                stats["name"] = container.name.as_str().into();
-                stats["startTime"] = container.started_at.to_string().into();
-                stats
-            })
-            .collect();
+        let earlier = self.earlier(&pod.total, before.map(|pod| &pod.total));
+        let containers = pod.containers.iter().map(|it| self.container(it, before));
 
-        let mut stats = self.stats(
-            &pod.total.usage,
-            Some(self.earlier(&pod.total, before.map(|pod| &pod.total))),
-        );
-        stats["process_stats"] = json!({"process_count": pod.total.usage.processes});
-        stats["podRef"] =
-            json!({"name": pod.total.name, "namespace": pod.namespace, "uid": pod.total.id});
-        stats["startTime"] = pod.total.started_at.to_string().into();
-        stats["containers"] = containers.into();
-        stats
+        PodStats {
+            usage: self.stats(&pod.total.usage, Some(earlier)),
+            process_stats: ProcessStats {
+                process_count: pod.total.usage.processes,
+            },
+            pod_ref: PodReference {
+                name: pod.total.name.clone(),
+                namespace: pod.namespace.clone(),
+                uid: pod.total.id.clone(),
+            },
+            start_time: pod.total.started_at,
+            containers: containers.collect(),
+            network: None,
+            ephemeral_storage: None,
+            volume: None,
+        }
+    }
+
+    /// `pod_before` is the container's pod in the earlier sample.
+    fn container(&self, container: &Account, pod_before: Option<&PodAccount>) -> ContainerStats {
+        let before =
+            pod_before.and_then(|pod| pod.containers.iter().find(|it| it.id == container.id));
+
+        ContainerStats {
+            usage: self.stats(&container.usage, Some(self.earlier(container, before))),
+            name: container.name.clone(),
+            start_time: container.started_at,
+            logs: None,
+            rootfs: None,
+        }
     }
 
     /// What started after the earlier sample had used nothing when it started.
@@ -136,15 +149,22 @@ impl Report {
         }
     }
 
-    fn stats(&self, usage: &Usage, earlier: Option<Earlier>) -> Value {
-        let at = self.current.at.to_string();
-        let mut stats = json!({
-            "cpu": {"time": at, "usageCoreNanoSeconds": usage.cpu_ns},
-            "memory": {
-                "time": at, "usageBytes": usage.memory_bytes, "workingSetBytes": usage.working_set_bytes,
-                "rssBytes": usage.rss_bytes,
+    fn stats(&self, usage: &Usage, earlier: Option<Earlier>) -> UsageStats {
+        let time = self.current.at;
+        let mut stats = UsageStats {
+            cpu: CpuStats {
+                time,
+                usage_core_nano_seconds: usage.cpu_ns,
+                usage_nano_cores: None,
             },
-        });
+            memory: MemoryStats {
+                time,
+                usage_bytes: usage.memory_bytes,
+                working_set_bytes: usage.working_set_bytes,
+                rss_bytes: usage.rss_bytes,
+            },
+            window: None,
+        };
 
         let window = earlier.map(|earlier| {
             (
@@ -156,8 +176,8 @@ impl Report {
         if let Some((earlier, window_ms)) = window.filter(|(_, window_ms)| *window_ms >= 1000) {
             let used_ns = u128::from(usage.cpu_ns.saturating_sub(earlier.cpu_ns));
             let nano_cores = used_ns * 1000 / window_ms.unsigned_abs();
-            stats["cpu"]["usageNanoCores"] = u64::try_from(nano_cores).unwrap_or(u64::MAX).into();
-            stats["window"] = format!("{}.{:03}s", window_ms / 1000, window_ms % 1000).into();
+            stats.cpu.usage_nano_cores = Some(u64::try_from(nano_cores).unwrap_or(u64::MAX));
+            stats.window = Some(format!("{}.{:03}s", window_ms / 1000, window_ms % 1000));
         }
         stats
     }
@@ -165,6 +185,8 @@ impl Report {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn at(second: i64) -> Timestamp {
@@ -210,7 +232,7 @@ mod tests {
             current: sample(20, 15, 10),
         };
         let rates = |report: &Report| {
-            let summary = report.summary();
+            let summary = json!(report.summary());
             let of = |path: &str| {
                 summary
                     .pointer(path)

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 use rustix::fs::StatVfs;
-use serde::Serialize;
-use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use super::driver::Accounting;
+use super::summary::{ClaimReference, FsStats, PodStats, Summary, VolumeStats};
 use super::{PodAccount, Sample, traffic};
 use crate::eviction::{ContainerUse, DiskUse, PodUse};
 use crate::io::files::Files;
@@ -44,7 +44,7 @@ impl Disks {
     /// and containers in the same order.
     pub(crate) async fn complete(
         &self,
-        summary: &mut Value,
+        summary: &mut Summary,
         sample: &Sample,
         pods: Vec<Pod>,
         files: &Files,
@@ -56,29 +56,27 @@ impl Disks {
         };
 
         let time = sample.at.to_string();
-        let disk = FileSystem::new(&disk, &time);
-        summary["node"]["fs"] = json!(disk);
-        summary["node"]["network"] = traffic::stats(&machine::read("/proc/net/dev"), &time);
+        let disk = FsStats::new(&disk, sample.at);
+        summary.node.fs = Some(disk);
+        summary.node.network = Some(traffic::stats(&machine::read("/proc/net/dev"), &time));
 
         let claims = claim_stats(files, pods.clone()).await;
         let measured = self.measure(sample, pods.clone(), files.clone()).await;
-        for (index, account) in sample.pods.iter().enumerate() {
+        for (stats, account) in summary.pods.iter_mut().zip(&sample.pods) {
             let uid = &account.total.id;
-            let stats = &mut summary["pods"][index];
-            if let Some(table) = accounting.traffic(uid) {
-                stats["network"] = traffic::stats(&table, &time);
-            }
+            stats.network = accounting
+                .traffic(uid)
+                .map(|table| traffic::stats(&table, &time));
 
             if let Some(pod) = find_pod(&pods, uid)
                 && let Some(measured) = measured.get(uid)
             {
-                stats["ephemeral-storage"] =
-                    json!(disk.part(measured.used.disk.unwrap_or_default()));
+                stats.ephemeral_storage = Some(disk.part(measured.used.disk.unwrap_or_default()));
                 measured.add_containers(stats, account, disk);
 
                 let mut volumes = measured.empty_dirs(disk);
-                volumes.extend(claimed_volumes(pod, &claims, &time));
-                stats["volume"] = json!(volumes);
+                volumes.extend(claimed_volumes(pod, &claims, sample.at));
+                stats.volume = Some(volumes);
             }
         }
     }
@@ -134,8 +132,8 @@ impl Measured {
     }
 
     /// Adds `logs` and `rootfs` to the containers in a pod's `stats`.
-    fn add_containers(&self, stats: &mut Value, account: &PodAccount, disk: FileSystem<'_>) {
-        for (index, container) in account.containers.iter().enumerate() {
+    fn add_containers(&self, stats: &mut PodStats, account: &PodAccount, disk: FsStats) {
+        for (stats, container) in stats.containers.iter_mut().zip(&account.containers) {
             let own = self.used.containers.iter().find(|it| it.id == container.id);
             let Some(total) = own.and_then(|own| own.disk) else {
                 continue;
@@ -146,12 +144,12 @@ impl Measured {
                 bytes: total.bytes.saturating_sub(logs.bytes),
                 inodes: total.inodes.saturating_sub(logs.inodes),
             };
-            stats["containers"][index]["logs"] = json!(disk.part(logs));
-            stats["containers"][index]["rootfs"] = json!(disk.part(rootfs));
+            stats.logs = Some(disk.part(logs));
+            stats.rootfs = Some(disk.part(rootfs));
         }
     }
 
-    fn empty_dirs<'a>(&self, disk: FileSystem<'a>) -> Vec<VolumeStats<'a>> {
+    fn empty_dirs(&self, disk: FsStats) -> Vec<VolumeStats> {
         let volumes = self.used.volumes.iter().map(|(name, used)| VolumeStats {
             file_system: disk.part(*used),
             name: name.clone(),
@@ -162,14 +160,14 @@ impl Measured {
 }
 
 /// Lists the pod's volumes whose claims have been measured.
-fn claimed_volumes<'a>(pod: &Pod, claims: &ClaimStats, time: &'a str) -> Vec<VolumeStats<'a>> {
+fn claimed_volumes(pod: &Pod, claims: &ClaimStats, time: Timestamp) -> Vec<VolumeStats> {
     let volumes = spec_of(pod).volumes.iter().flatten();
     let measured = volumes.filter_map(|volume| {
         let namespace = pod.namespace()?;
         let (name, _) = claim_of(pod, volume)?;
         let status = claims.get(&(namespace.clone(), name.clone()))?;
         Some(VolumeStats {
-            file_system: FileSystem::new(status, time),
+            file_system: FsStats::new(status, time),
             name: volume.name.clone(),
             pvc_ref: Some(ClaimReference { namespace, name }),
         })
@@ -185,37 +183,8 @@ fn find_pod<'a>(pods: &'a [Pod], uid: &str) -> Option<&'a Pod> {
 /// The file systems of claims, by namespace and name.
 type ClaimStats = BTreeMap<(String, String), StatVfs>;
 
-/// The summary's `FsStats`.
-#[derive(Clone, Copy, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct FileSystem<'a> {
-    time: &'a str,
-    available_bytes: u64,
-    capacity_bytes: u64,
-    used_bytes: u64,
-    inodes: u64,
-    inodes_free: u64,
-    inodes_used: u64,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct VolumeStats<'a> {
-    #[serde(flatten)]
-    file_system: FileSystem<'a>,
-    name: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pvc_ref: Option<ClaimReference>,
-}
-
-#[derive(Serialize)]
-struct ClaimReference {
-    namespace: String,
-    name: String,
-}
-
-impl<'a> FileSystem<'a> {
-    fn new(status: &StatVfs, time: &'a str) -> Self {
+impl FsStats {
+    fn new(status: &StatVfs, time: Timestamp) -> Self {
         let bytes = |blocks: u64| blocks.saturating_mul(status.f_frsize);
         Self {
             time,

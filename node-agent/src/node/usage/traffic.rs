@@ -1,7 +1,6 @@
 //! Reads the counters of `/proc/net/dev`, for `/stats/summary` and for the metrics of containers.
 
-use serde::Serialize;
-use serde_json::{Value, json};
+use super::summary::{InterfaceStats, NetworkStats, Traffic};
 
 pub(super) const POD_INTERFACE: &str = "eth0";
 /// The prefixes of loopback, and of the node's ends of its pods' links, with the built-in network or
@@ -20,17 +19,6 @@ pub(super) struct Interface<'a> {
     pub counters: [u64; 2 * DIRECTION_COLUMNS],
 }
 
-/// The summary's `InterfaceStats`.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct InterfaceStats<'a> {
-    name: &'a str,
-    rx_bytes: u64,
-    rx_errors: u64,
-    tx_bytes: u64,
-    tx_errors: u64,
-}
-
 impl<'a> Interface<'a> {
     /// Returns `None` for a line of the table's heading.
     fn parse(line: &'a str) -> Option<Self> {
@@ -47,14 +35,16 @@ impl<'a> Interface<'a> {
         VIRTUAL.iter().any(|prefix| self.name.starts_with(prefix))
     }
 
-    fn stats(self) -> InterfaceStats<'a> {
+    fn stats(self) -> InterfaceStats {
         let (received, sent) = self.counters.split_at(DIRECTION_COLUMNS);
         InterfaceStats {
-            name: self.name,
-            rx_bytes: received[BYTES_COLUMN],
-            rx_errors: received[ERRORS_COLUMN],
-            tx_bytes: sent[BYTES_COLUMN],
-            tx_errors: sent[ERRORS_COLUMN],
+            name: self.name.to_owned(),
+            traffic: Traffic {
+                rx_bytes: received[BYTES_COLUMN],
+                rx_errors: received[ERRORS_COLUMN],
+                tx_bytes: sent[BYTES_COLUMN],
+                tx_errors: sent[ERRORS_COLUMN],
+            },
         }
     }
 }
@@ -63,25 +53,26 @@ pub(super) fn interfaces(table: &str) -> impl Iterator<Item = Interface<'_>> {
     table.lines().filter_map(Interface::parse)
 }
 
-/// Returns a `network` of the summary. As a kubelet does, it repeats the figures of
-/// [`POD_INTERFACE`] at the top.
-pub(super) fn stats(table: &str, time: &str) -> Value {
+/// Returns a `network` of the summary, whose main interface is [`POD_INTERFACE`].
+pub(super) fn stats(table: &str, time: &str) -> NetworkStats {
     let listed: Vec<_> = interfaces(table)
         .filter(|interface| !interface.is_virtual())
         .map(Interface::stats)
         .collect();
 
-    let mut stats = match listed.iter().find(|it| it.name == POD_INTERFACE) {
-        Some(main) => json!(main),
-        None => json!({"name": ""}),
-    };
-    stats["time"] = time.into();
-    stats["interfaces"] = json!(listed);
-    stats
+    let main = listed.iter().find(|it| it.name == POD_INTERFACE);
+    NetworkStats {
+        name: if main.is_some() { POD_INTERFACE } else { "" },
+        traffic: main.map(|main| main.traffic),
+        time: time.to_owned(),
+        interfaces: listed,
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -91,7 +82,7 @@ Inter-|   Receive |  Transmit
     lo: 9 9 9 9 0 0 0 0 9 9 9 9 0 0 0 0
   eth0: 1 2 3 4 0 0 0 0 5 6 7 8 0 0 0 0";
 
-        let stats = stats(table, "now");
+        let stats = json!(stats(table, "now"));
 
         let eth0 =
             json!({"name": "eth0", "rxBytes": 1, "rxErrors": 3, "txBytes": 5, "txErrors": 7});

@@ -13,6 +13,7 @@
 )]
 
 pub(super) mod bundle;
+mod config;
 
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};

@@ -13,8 +13,11 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::StatVfsMountFlags as Flags;
-use serde_json::{Value, json};
 
+use super::config::{
+    Capabilities, Config, DeviceNode, DeviceNumber, DeviceRule, Linux, Mount, Namespace, Process,
+    Resources, Rlimit, Root, User,
+};
 use crate::runtime::container::filesystems::attach;
 use crate::runtime::container::prepare::Prepared;
 use crate::runtime::container::volumes::noswap_tmpfs;
@@ -49,50 +52,62 @@ pub(super) fn write(launch: &Launch<'_>, prepared: &Prepared) -> io::Result<Path
     let plan = launch.plan;
     let bundle = create(plan, &prepared.root)?;
 
+    let apparmor = prepared.process.apparmor.as_ref();
+    let config = Config {
+        oci_version: VERSION,
+        root: Root {
+            path: "rootfs",
+            readonly: plan.read_only_root,
+        },
+        process: Process {
+            apparmor_profile: apparmor.map(|profile| profile.name().to_owned()),
+            ..process(plan, prepared)?
+        },
+        mounts: mounts(&bundle, plan, prepared)?,
+        hooks: hooks(plan),
+        linux: linux(launch, prepared)?,
+    };
+
+    fs::write(bundle.join("config.json"), serde_json::to_vec(&config)?)?;
+    Ok(bundle)
+}
+
+fn linux(launch: &Launch<'_>, prepared: &Prepared) -> io::Result<Linux> {
+    let plan = launch.plan;
     let is_shared = plan
         .mounts
         .iter()
         .any(|mount| mount.propagation == Propagation::Bidirectional);
+
     let mut devices = if plan.privileged {
         devices::of_node()?
     } else {
         Vec::new()
     };
     devices.retain(|device| plan.devices.iter().all(|own| own.path != device.path));
-    let (nodes, mut rules): (Vec<_>, Vec<_>) =
+    let (nodes, own_rules): (Vec<_>, Vec<_>) =
         devices.iter().chain(&plan.devices).map(device).unzip();
-    if plan.privileged {
-        rules.clear();
-    }
-    // The default for all devices, which later rules override.
-    rules.insert(0, json!({"allow": plan.privileged, "access": "rwm"}));
 
-    let mut config = json!({
-        "ociVersion": VERSION,
-        "root": {"path": "rootfs", "readonly": plan.read_only_root},
-        "process": process(plan, prepared)?,
-        "mounts": mounts(&bundle, plan, prepared)?,
-        "hooks": hooks(plan),
-        "linux": {
-            "namespaces": namespaces(launch.pids)?,
-            // It already has its limits.
-            "cgroupsPath": Path::new("/").join(launch.cgroup),
-            "resources": {"devices": rules},
-            "devices": nodes,
-            "rootfsPropagation": if is_shared { "rshared" } else { "rslave" },
-            "maskedPaths": prepared.masked.iter().map(ToString::to_string).collect::<Vec<_>>(),
-            "readonlyPaths": prepared.read_only.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        },
-    });
-    if let Some(profile) = seccomp::oci::profile(plan)? {
-        config["linux"]["seccomp"] = profile;
-    }
-    if let Some(profile) = &prepared.process.apparmor {
-        config["process"]["apparmorProfile"] = profile.name().into();
+    let mut rules = vec![DeviceRule {
+        allow: plan.privileged,
+        device: None,
+        access: "rwm".to_owned(),
+    }];
+    if !plan.privileged {
+        rules.extend(own_rules);
     }
 
-    fs::write(bundle.join("config.json"), config.to_string())?;
-    Ok(bundle)
+    Ok(Linux {
+        namespaces: namespaces(launch.pids)?,
+        // The cgroup already has its limits.
+        cgroups_path: Path::new("/").join(launch.cgroup),
+        resources: Resources { devices: rules },
+        devices: nodes,
+        rootfs_propagation: if is_shared { "rshared" } else { "rslave" },
+        masked_paths: prepared.masked.iter().map(ToString::to_string).collect(),
+        readonly_paths: prepared.read_only.iter().map(ToString::to_string).collect(),
+        seccomp: seccomp::oci::profile(plan)?,
+    })
 }
 
 fn hooks(plan: &ContainerPlan) -> BTreeMap<Moment, Vec<Hook>> {
@@ -104,28 +119,33 @@ fn hooks(plan: &ContainerPlan) -> BTreeMap<Moment, Vec<Hook>> {
 }
 
 /// The device node, and its rule for the cgroup.
-fn device(device: &Device) -> (Value, Value) {
-    let Device {
-        path,
-        major,
-        minor,
-        mode,
-        uid,
-        gid,
-        ..
-    } = device;
+fn device(device: &Device) -> (DeviceNode, DeviceRule) {
     let (kind, access) = device.letters();
+    let number = DeviceNumber {
+        kind,
+        major: device.major,
+        minor: device.minor,
+    };
 
-    (
-        json!({"path": path, "type": kind, "major": major, "minor": minor, "fileMode": mode, "uid": uid, "gid": gid}),
-        json!({"allow": true, "type": kind, "major": major, "minor": minor, "access": access}),
-    )
+    let node = DeviceNode {
+        path: device.path.clone(),
+        number,
+        file_mode: device.mode,
+        uid: device.uid,
+        gid: device.gid,
+    };
+    let rule = DeviceRule {
+        allow: true,
+        device: Some(number),
+        access,
+    };
+    (node, rule)
 }
 
 pub(in crate::runtime::container) fn process(
     plan: &ContainerPlan,
     prepared: &Prepared,
-) -> io::Result<Value> {
+) -> io::Result<Process> {
     let capabilities = plan
         .capabilities
         .names_within(rustix::thread::capabilities(None)?.permitted.bits());
@@ -135,23 +155,37 @@ pub(in crate::runtime::container) fn process(
         .iter()
         .map(|group| group.as_raw())
         .collect();
-    let rlimits = plan
-        .rlimits
-        .iter()
-        .map(|limit| json!({"type": limit.name, "soft": limit.soft, "hard": limit.hard}));
+    let rlimits = plan.rlimits.iter().map(|limit| Rlimit {
+        kind: limit.name.clone(),
+        soft: limit.soft,
+        hard: limit.hard,
+    });
 
-    Ok(json!({
-        "args": raw_bytes::lossy(&plan.argv), "env": raw_bytes::lossy(&prepared.env),
-        "cwd": prepared.process.cwd.to_string_lossy(), "terminal": plan.tty,
-        "user": {"uid": plan.user.uid, "gid": plan.user.gid, "additionalGids": groups, "umask": 0o022},
-        "capabilities": {"bounding": capabilities, "effective": capabilities, "permitted": capabilities},
-        "noNewPrivileges": plan.no_new_privileges, "rlimits": rlimits.collect::<Vec<_>>(),
-    }))
+    Ok(Process {
+        args: raw_bytes::lossy(&plan.argv),
+        env: raw_bytes::lossy(&prepared.env),
+        cwd: prepared.process.cwd.to_string_lossy().into_owned(),
+        terminal: plan.tty,
+        user: User {
+            uid: plan.user.uid,
+            gid: plan.user.gid,
+            additional_gids: groups,
+            umask: 0o022,
+        },
+        capabilities: Capabilities {
+            bounding: capabilities.clone(),
+            effective: capabilities.clone(),
+            permitted: capabilities,
+        },
+        no_new_privileges: plan.no_new_privileges,
+        rlimits: rlimits.collect(),
+        apparmor_profile: None,
+    })
 }
 
-fn namespaces(pids: &PidNamespace<'_>) -> io::Result<Vec<Value>> {
+fn namespaces(pids: &PidNamespace<'_>) -> io::Result<Vec<Namespace>> {
     let pids = match pids {
-        PidNamespace::New => Some(json!({"type": "pid"})),
+        PidNamespace::New => Some(Namespace::Pid { path: None }),
         PidNamespace::Node => None,
         PidNamespace::Of(pidfd) => {
             // The runtime needs a path, and so the pid behind the pidfd.
@@ -160,55 +194,77 @@ fn namespaces(pids: &PidNamespace<'_>) -> io::Result<Vec<Value>> {
                 .lines()
                 .find_map(|line| line.strip_prefix("Pid:"))
                 .ok_or(io::ErrorKind::InvalidData)?;
-            Some(json!({"type": "pid", "path": format!("/proc/{}/ns/pid", pid.trim())}))
+            let path = Some(format!("/proc/{}/ns/pid", pid.trim()));
+            Some(Namespace::Pid { path })
         }
     };
-    Ok([json!({"type": "mount"}), json!({"type": "cgroup"})]
+    Ok([Namespace::Mount, Namespace::Cgroup]
         .into_iter()
         .chain(pids)
         .collect())
 }
 
-fn mounts(bundle: &Path, plan: &ContainerPlan, prepared: &Prepared) -> io::Result<Vec<Value>> {
-    let new = |kind: &str, destination: &str, options: &[&str]| json!({"destination": destination, "type": kind, "source": kind, "options": ([&["nosuid", "noexec"], options].concat())});
-    let bind = |tree: &OwnedFd, destination: &str, is_directory: bool| -> io::Result<Value> {
-        // The descriptor's number serves as a unique name.
-        let source = bundle.join(tree.as_raw_fd().to_string());
-        mount(tree, &source, is_directory)?;
-
-        let wanted = plan
-            .mounts
-            .iter()
-            .find(|mount| mount.destination == Path::new(destination));
-        let is_shared = wanted.is_some_and(|mount| mount.propagation == Propagation::Bidirectional);
-        let options = [
-            vec!["rbind", if is_shared { "rshared" } else { "rslave" }],
-            attributes(tree)?,
-        ]
-        .concat();
-        Ok(
-            json!({"destination": destination, "type": "bind", "source": source, "options": options}),
-        )
-    };
-
+fn mounts(bundle: &Path, plan: &ContainerPlan, prepared: &Prepared) -> io::Result<Vec<Mount>> {
     let access = if plan.privileged { "rw" } else { "ro" };
     let mut mounts = vec![
-        new("proc", "/proc", &["nodev"]),
-        new("sysfs", "/sys", &["nodev", access]),
-        new("cgroup", "/sys/fs/cgroup", &["nodev", access]),
-        json!({"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["nosuid", "mode=755", "size=65536k"]}),
-        bind(&prepared.pts, "/dev/pts", true)?,
-        bind(&prepared.shm, "/dev/shm", true)?,
-        new("mqueue", "/dev/mqueue", &["nodev"]),
+        new_mount("proc", "/proc", &["noexec", "nodev"]),
+        new_mount("sysfs", "/sys", &["noexec", "nodev", access]),
+        new_mount("cgroup", "/sys/fs/cgroup", &["noexec", "nodev", access]),
+        new_mount("tmpfs", "/dev", &["mode=755", "size=65536k"]),
+        bind(bundle, plan, &prepared.pts, "/dev/pts", true)?,
+        bind(bundle, plan, &prepared.shm, "/dev/shm", true)?,
+        new_mount("mqueue", "/dev/mqueue", &["noexec", "nodev"]),
     ];
+
     for volume in &prepared.mounts {
+        let destination = volume.target.to_string();
         mounts.push(bind(
+            bundle,
+            plan,
             &volume.tree,
-            &volume.target.to_string(),
+            &destination,
             volume.is_directory,
         )?);
     }
     Ok(mounts)
+}
+
+/// Describes a file system that the runtime creates. Each is `nosuid`.
+fn new_mount(kind: &'static str, destination: &str, options: &[&'static str]) -> Mount {
+    Mount {
+        destination: destination.to_owned(),
+        kind,
+        source: kind.into(),
+        options: [&["nosuid"], options].concat(),
+    }
+}
+
+/// Attaches a detached mount inside the bundle, and describes its bind mount in the container.
+fn bind(
+    bundle: &Path,
+    plan: &ContainerPlan,
+    tree: &OwnedFd,
+    destination: &str,
+    is_directory: bool,
+) -> io::Result<Mount> {
+    // The descriptor's number serves as a unique name.
+    let source = bundle.join(tree.as_raw_fd().to_string());
+    mount(tree, &source, is_directory)?;
+
+    let wanted = plan
+        .mounts
+        .iter()
+        .find(|mount| mount.destination == Path::new(destination));
+    let is_shared = wanted.is_some_and(|mount| mount.propagation == Propagation::Bidirectional);
+    let mut options = vec!["rbind", if is_shared { "rshared" } else { "rslave" }];
+    options.extend(attributes(tree)?);
+
+    Ok(Mount {
+        destination: destination.to_owned(),
+        kind: "bind",
+        source,
+        options,
+    })
 }
 
 /// crun clears the attributes of a source that the options do not repeat.
