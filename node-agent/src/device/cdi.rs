@@ -29,7 +29,28 @@ pub(crate) enum CdiError {
         second: PathBuf,
     },
     #[error("{file:?}: {why}")]
-    Edit { file: PathBuf, why: String },
+    Edit { file: PathBuf, why: EditError },
+}
+
+/// Why an edit of a container cannot be applied.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EditError {
+    #[error("intelRdt and netDevices are not supported")]
+    Unsupported,
+    #[error("device {path:?}: {why}")]
+    Device { path: String, why: NodeError },
+    #[error("mount {0:?}: only bind mounts are supported")]
+    NotBind(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NodeError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("not a device node")]
+    NotDevice,
+    #[error("the type {0:?} is not supported")]
+    Type(String),
 }
 
 #[derive(Debug, Deserialize)]
@@ -195,15 +216,16 @@ fn read_file(path: &Path) -> std::io::Result<Specification> {
 
 impl Edits {
     /// A later mount or device node replaces an earlier one at its path.
-    fn apply(&self, additions: &mut Additions) -> Result<(), String> {
+    fn apply(&self, additions: &mut Additions) -> Result<(), EditError> {
         if self.intel_rdt.is_some() || self.net_devices.is_some() {
-            return Err("intelRdt and netDevices are not supported".to_owned());
+            return Err(EditError::Unsupported);
         }
 
         for node in self.device_nodes.iter().flatten() {
-            let device = node
-                .resolve()
-                .map_err(|why| format!("device {:?}: {why}", node.path))?;
+            let device = node.resolve().map_err(|why| EditError::Device {
+                path: node.path.clone(),
+                why,
+            })?;
             additions.nodes.retain(|other| other.path != device.path);
             additions
                 .owners
@@ -235,7 +257,7 @@ impl Edits {
 
 impl DeviceNode {
     /// What the file leaves out comes from the node's device.
-    fn resolve(&self) -> Result<Device, String> {
+    fn resolve(&self) -> Result<Device, NodeError> {
         let path = container_path(&self.path);
 
         let mut device = match (self.kind.as_deref().unwrap_or_default(), self.major) {
@@ -256,14 +278,13 @@ impl DeviceNode {
                     .as_deref()
                     .filter(|host| !host.is_empty())
                     .unwrap_or(&self.path);
-                let found = Device::all_at(Path::new(host), path.clone())
-                    .map_err(|error| error.to_string())?;
+                let found = Device::all_at(Path::new(host), path.clone())?;
                 found
                     .into_iter()
                     .find(|device| device.path == path)
-                    .ok_or("not a device node")?
+                    .ok_or(NodeError::NotDevice)?
             }
-            (other, _) => return Err(format!("the type {other:?} is not supported")),
+            (other, _) => return Err(NodeError::Type(other.to_owned())),
         };
 
         device.mode = self.file_mode.map_or(device.mode, |mode| mode & 0o777);
@@ -276,14 +297,11 @@ impl DeviceNode {
 }
 
 impl HostMount {
-    fn resolve(&self) -> Result<Mount, String> {
+    fn resolve(&self) -> Result<Mount, EditError> {
         let has = |option: &str| self.options.iter().flatten().any(|given| given == option);
 
         if !(has("bind") || has("rbind") || self.kind.as_deref() == Some("bind")) {
-            return Err(format!(
-                "mount {:?}: only bind mounts are supported",
-                self.container_path
-            ));
+            return Err(EditError::NotBind(self.container_path.clone()));
         }
         Ok(Mount {
             destination: container_path(&self.container_path),

@@ -1,13 +1,15 @@
 //! The real sessions, from the container runtime.
 
+use std::io;
+
 use async_trait::async_trait;
 use futures::FutureExt as _;
 use tokio::net::TcpStream;
 
 use super::session::{Process, Sessions};
 use super::streaming::options::StreamOptions;
-use crate::runtime::Runtime;
 use crate::runtime::session::{ExecRequest, Session};
+use crate::runtime::{Runtime, RuntimeError};
 
 #[async_trait]
 impl Sessions for Runtime {
@@ -17,15 +19,13 @@ impl Sessions for Runtime {
         container: &str,
         argv: Vec<String>,
         options: StreamOptions,
-    ) -> Result<Process, String> {
+    ) -> Result<Process, RuntimeError> {
         let request = ExecRequest {
             argv,
             stdin: options.stdin,
             tty: options.tty,
         };
-        let session = Self::exec(self, pod_uid, container, request)
-            .await
-            .map_err(|error| error.to_string())?;
+        let session = Self::exec(self, pod_uid, container, request).await?;
         Ok(process(session, options))
     }
 
@@ -34,20 +34,16 @@ impl Sessions for Runtime {
         pod_uid: &str,
         container: &str,
         options: StreamOptions,
-    ) -> Result<Process, String> {
-        let session = Self::attach(self, pod_uid, container, options.stdin)
-            .await
-            .map_err(|error| error.to_string())?;
+    ) -> Result<Process, RuntimeError> {
+        let session = Self::attach(self, pod_uid, container, options.stdin).await?;
         let mut process = process(session, options);
         // The exit code is in the pod's status. Here, it would be the attachment that failed.
         process.exit = Box::pin(process.exit.map(|_| 0));
         Ok(process)
     }
 
-    async fn connect(&self, pod_uid: &str, port: u16) -> Result<TcpStream, String> {
-        Self::connect(self, pod_uid, port)
-            .await
-            .map_err(|error| error.to_string())
+    async fn connect(&self, pod_uid: &str, port: u16) -> io::Result<TcpStream> {
+        Self::connect(self, pod_uid, port).await
     }
 }
 

@@ -16,6 +16,7 @@ use super::streaming::options::StreamOptions;
 use super::streaming::protocol::{SocketProtocol, SpdyProtocol};
 use super::streaming::status::{self, Outcome};
 use crate::limits::{RESIZE_BYTES_MAX, STREAM_CHUNKS_IN_FLIGHT, STREAMS_TIMEOUT};
+use crate::runtime::RuntimeError;
 
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
@@ -42,13 +43,17 @@ impl From<Size> for FromClient {
 
 /// Starts the process and runs it. A process that does not start is an outcome like others.
 async fn run(
-    start: impl Future<Output = Result<Process, String>>,
+    start: impl Future<Output = Result<Process, RuntimeError>>,
     input: mpsc::Receiver<FromClient>,
     output: mpsc::Sender<ToClient>,
 ) {
     match start.await {
         Ok(process) => session::run(process, input, output).await,
-        Err(why) => drop(output.send(ToClient::Ended(Outcome::Failed(why))).await),
+        Err(why) => drop(
+            output
+                .send(ToClient::Ended(Outcome::Failed(why.to_string())))
+                .await,
+        ),
     }
 }
 
@@ -57,7 +62,7 @@ pub(crate) async fn over_websocket(
     socket: WebSocket,
     protocol: SocketProtocol,
     options: StreamOptions,
-    start: impl Future<Output = Result<Process, String>>,
+    start: impl Future<Output = Result<Process, RuntimeError>>,
 ) {
     let (sink, messages) = socket.split();
     let (to, input) = mpsc::channel(STREAM_CHUNKS_IN_FLIGHT);
@@ -215,7 +220,7 @@ pub(crate) async fn over_spdy(
     io: impl AsyncRead + AsyncWrite,
     protocol: SpdyProtocol,
     options: StreamOptions,
-    start: impl Future<Output = Result<Process, String>>,
+    start: impl Future<Output = Result<Process, RuntimeError>>,
 ) {
     spdy::serve(io, async move |mut opened| {
         let opening = tokio::time::timeout(

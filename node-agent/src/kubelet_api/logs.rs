@@ -6,6 +6,7 @@
 )]
 
 use std::collections::HashMap;
+use std::str::FromStr;
 
 use axum::body::Body;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
@@ -37,6 +38,20 @@ const CLIENT_MESSAGE_BYTES_MAX: usize = 1024;
 
 type LogPath = (String, String, String);
 
+#[derive(Debug)]
+struct LogQuery {
+    options: LogOptions,
+    /// Whether to read the log of the previous instance.
+    previous: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("invalid value for \"{name}\": {text:?}")]
+struct InvalidParameter {
+    name: &'static str,
+    text: String,
+}
+
 pub(crate) async fn read(
     State(served): State<Served>,
     Path((namespace, name, container)): Path<LogPath>,
@@ -46,9 +61,9 @@ pub(crate) async fn read(
     let Some((pod, status)) = served.pod_table.find(&namespace, &name) else {
         return (StatusCode::NOT_FOUND, format!("pod \"{name}\" not found")).into_response();
     };
-    let (options, previous) = match parse_query(&query, Timestamp::now()) {
-        Ok(options) => options,
-        Err(error) => return (StatusCode::BAD_REQUEST, error).into_response(),
+    let LogQuery { options, previous } = match parse_query(&query, Timestamp::now()) {
+        Ok(query) => query,
+        Err(error) => return (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     };
 
     let attempt = attempt(&status.borrow(), &name, &container, previous);
@@ -136,32 +151,23 @@ async fn stream(
         .into_response()
 }
 
-/// Parses the query. The flag is `previous`: whether to read the log of the previous instance.
 fn parse_query(
     query: &HashMap<String, String>,
     now: Timestamp,
-) -> Result<(LogOptions, bool), String> {
+) -> Result<LogQuery, InvalidParameter> {
     let flag = |name: &str| {
         query
             .get(name)
             .is_some_and(|value| matches!(value.as_str(), "true" | "1" | ""))
     };
-    let number = |name: &str| -> Result<Option<u64>, String> {
-        let parse = |text: &String| {
-            text.parse::<u64>()
-                .map_err(|_| format!("invalid value for \"{name}\": {text:?}"))
-        };
-        query
-            .get(name)
-            .filter(|text| !text.is_empty())
-            .map(parse)
-            .transpose()
+    let number = |name| {
+        let text = query.get(name).filter(|text| !text.is_empty());
+        text.map(|text| parameter::<u64>(name, text)).transpose()
     };
 
-    let since_time = query.get("sinceTime").map(|text| {
-        text.parse::<Timestamp>()
-            .map_err(|_| format!("invalid value for \"sinceTime\": {text:?}"))
-    });
+    let since_time = query
+        .get("sinceTime")
+        .map(|text| parameter("sinceTime", text));
     let since = match (number("sinceSeconds")?, since_time.transpose()?) {
         // A time before the earliest timestamp selects the whole log.
         (Some(seconds), _) => now
@@ -179,7 +185,17 @@ fn parse_query(
         timestamps: flag("timestamps"),
         limit_bytes: number("limitBytes")?,
     };
-    Ok((options, flag("previous")))
+    Ok(LogQuery {
+        options,
+        previous: flag("previous"),
+    })
+}
+
+fn parameter<T: FromStr>(name: &'static str, text: &str) -> Result<T, InvalidParameter> {
+    text.parse().map_err(|_| InvalidParameter {
+        name,
+        text: text.to_owned(),
+    })
 }
 
 /// Selects the attempt whose log to read. Errors are worded as by the kubelet.
@@ -294,7 +310,10 @@ mod tests {
                 .collect()
         };
         let now: Timestamp = "2026-01-01T00:01:00Z".parse().unwrap();
-        let (found, previous) = parse_query(
+        let LogQuery {
+            options: found,
+            previous,
+        } = parse_query(
             &query("follow=true&tailLines=5&sinceSeconds=60&timestamps=true&previous=true"),
             now,
         )
@@ -313,7 +332,9 @@ mod tests {
         );
         assert!(previous);
         assert_eq!(
-            parse_query(&query("tailLines=x"), now).unwrap_err(),
+            parse_query(&query("tailLines=x"), now)
+                .unwrap_err()
+                .to_string(),
             "invalid value for \"tailLines\": \"x\""
         );
     }

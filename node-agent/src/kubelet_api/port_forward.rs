@@ -43,7 +43,7 @@ async fn forward(
     port: u16,
     mut data: mpsc::Receiver<Bytes>,
     client: &Client,
-) -> Result<(), String> {
+) -> io::Result<()> {
     let (mut read, mut write) = pod.sessions.connect(&pod.uid, port).await?.into_split();
 
     let to_pod = async {
@@ -63,7 +63,7 @@ async fn forward(
                 Ok(0) => return Ok(()),
                 Ok(_) if client.send(buffer.split().freeze()).await => {}
                 Ok(_) => return Ok(()),
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(error),
             }
         }
     };
@@ -115,7 +115,7 @@ async fn forward_stream(pod: Pod, data: Stream, error: Stream) {
     let client = Client::Stream(output.clone());
 
     let forwarding = async {
-        let port = port?;
+        let port = port.map_err(|error| error.to_string())?;
         forward(&pod, port, data, &client)
             .await
             .map_err(|why| failure(port, &pod, &why))
@@ -131,7 +131,7 @@ async fn forward_stream(pod: Pod, data: Stream, error: Stream) {
     error.output.finish().await;
 }
 
-fn failure(port: u16, pod: &Pod, why: &str) -> String {
+fn failure(port: u16, pod: &Pod, why: &io::Error) -> String {
     format!("error forwarding port {port} to pod {}: {why}", pod.name)
 }
 

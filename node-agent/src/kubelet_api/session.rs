@@ -1,6 +1,7 @@
 //! An exec or attach: moves data between a process and a client, whatever protocol the client
 //! speaks.
 
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::streaming::options::StreamOptions;
 use super::streaming::status::Outcome;
 use crate::limits::{OUTPUT_LINGER, STREAM_CHUNK_BYTES};
+use crate::runtime::RuntimeError;
 
 /// What clients can reach in running pods.
 #[async_trait]
@@ -26,7 +28,7 @@ pub(crate) trait Sessions: Send + Sync {
         container: &str,
         argv: Vec<String>,
         options: StreamOptions,
-    ) -> Result<Process, String>;
+    ) -> Result<Process, RuntimeError>;
 
     /// Connects to the streams of a container's first process.
     async fn attach(
@@ -34,10 +36,10 @@ pub(crate) trait Sessions: Send + Sync {
         pod_uid: &str,
         container: &str,
         options: StreamOptions,
-    ) -> Result<Process, String>;
+    ) -> Result<Process, RuntimeError>;
 
     /// Connects to a port on the pod's loopback interface.
-    async fn connect(&self, pod_uid: &str, port: u16) -> Result<TcpStream, String>;
+    async fn connect(&self, pod_uid: &str, port: u16) -> io::Result<TcpStream>;
 }
 
 /// A pod of this node.

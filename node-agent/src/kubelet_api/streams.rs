@@ -18,6 +18,7 @@ use super::streaming::protocol::{self, Carrier, PortProtocol};
 use super::{Served, exec, port_forward as forward};
 use crate::limits::{FORWARDED_PORTS_MAX, POD_CONNECT_TIMEOUT, WEBSOCKET_MESSAGE_BYTES_MAX};
 use crate::pod::driver::http_probe::authority;
+use crate::runtime::RuntimeError;
 use crate::spec::all_containers;
 
 type Parameters = Query<Vec<(String, String)>>;
@@ -33,7 +34,7 @@ pub(crate) async fn exec(
     let argv = options::command(&query);
     if argv.is_empty() {
         return Err(bad_request(
-            "you must specify at least one command for the container".to_owned(),
+            "you must specify at least one command for the container",
         ));
     }
 
@@ -58,7 +59,7 @@ pub(crate) async fn attach(
 async fn session(
     request: Request,
     options: StreamOptions,
-    start: impl Future<Output = Result<Process, String>> + Send + 'static,
+    start: impl Future<Output = Result<Process, RuntimeError>> + Send + 'static,
 ) -> Result<Response, Refused> {
     match carrier(request.headers())? {
         Carrier::WebSocket => {
@@ -193,31 +194,37 @@ impl Served {
     fn running(&self, namespace: &str, name: &str, container: &str) -> Result<Pod, Refused> {
         let (pod, status) = self.pod(namespace, name)?;
         check_running(&status, container)
-            .map_err(|why| (StatusCode::INTERNAL_SERVER_ERROR, why))?;
+            .map_err(|why| (StatusCode::INTERNAL_SERVER_ERROR, why.to_string()))?;
         Ok(pod)
     }
 }
 
-/// Checks that a container runs. The errors are worded as by the kubelet and containerd.
-fn check_running(status: &PodStatus, container: &str) -> Result<(), String> {
+/// Why a container has no sessions, in the words of the kubelet and containerd.
+#[derive(Debug, thiserror::Error)]
+enum NotRunning {
+    #[error("container is in CONTAINER_EXITED state")]
+    Exited,
+    #[error("container not found ({0:?})")]
+    NotFound(String),
+}
+
+fn check_running(status: &PodStatus, container: &str) -> Result<(), NotRunning> {
     let state = all_containers(status)
         .find(|status| status.name == container)
         .and_then(|status| status.state.as_ref());
     match state {
         Some(state) if state.running.is_some() => Ok(()),
-        Some(state) if state.terminated.is_some() => {
-            Err("container is in CONTAINER_EXITED state".to_owned())
-        }
-        _ => Err(format!("container not found ({container:?})")),
+        Some(state) if state.terminated.is_some() => Err(NotRunning::Exited),
+        _ => Err(NotRunning::NotFound(container.to_owned())),
     }
 }
 
-fn bad_request(why: String) -> Refused {
-    (StatusCode::BAD_REQUEST, why)
+fn bad_request(why: impl ToString) -> Refused {
+    (StatusCode::BAD_REQUEST, why.to_string())
 }
 
 fn carrier(headers: &HeaderMap) -> Result<Carrier, Refused> {
-    protocol::carrier(headers).ok_or_else(|| bad_request("Upgrade request required".to_owned()))
+    protocol::carrier(headers).ok_or_else(|| bad_request("Upgrade request required"))
 }
 
 fn position(chosen: &str, names: &[&str]) -> usize {
@@ -231,7 +238,7 @@ fn choose_websocket(request: &Request, names: &[&'static str]) -> Result<&'stati
 
 fn choose_spdy(request: &Request, names: &[&'static str]) -> Result<&'static str, Refused> {
     protocol::choose(request.headers(), &protocol::STREAM_PROTOCOL, names)
-        .map_err(|why| (StatusCode::FORBIDDEN, why))
+        .map_err(|why| (StatusCode::FORBIDDEN, why.to_string()))
 }
 
 async fn websocket<F: Future<Output = ()> + Send + 'static>(
@@ -241,7 +248,7 @@ async fn websocket<F: Future<Output = ()> + Send + 'static>(
 ) -> Result<Response, Refused> {
     let mut parts = request.into_parts().0;
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await;
-    let mut upgrade = upgrade.map_err(|error| bad_request(error.to_string()))?;
+    let mut upgrade = upgrade.map_err(bad_request)?;
     if !protocol.is_empty() {
         upgrade.set_selected_protocol(HeaderValue::from_static(protocol));
     }
@@ -309,7 +316,7 @@ mod tests {
         ];
         for (container, expected) in table {
             assert_eq!(
-                check_running(&status, container),
+                check_running(&status, container).map_err(|error| error.to_string()),
                 expected.map_err(str::to_owned),
                 "{container}"
             );

@@ -1,5 +1,6 @@
 //! Tests access control and responses of the agent's server over TLS.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::io::files::Files;
 use crate::kubelet_api::streaming::options::StreamOptions;
 use crate::node::usage::driver::{Accounting, UsageMonitor};
 use crate::pod::driver::pod_table::PodTable;
-use crate::runtime::Usage;
+use crate::runtime::{RuntimeError, Usage};
 
 struct NoSessions;
 
@@ -42,20 +43,25 @@ impl Accounting for NoSessions {
 impl Sessions for NoSessions {
     async fn exec(
         &self,
-        _: &str,
+        pod_uid: &str,
         _: &str,
         _: Vec<String>,
         _: StreamOptions,
-    ) -> Result<Process, String> {
-        Err("no process".to_owned())
+    ) -> Result<Process, RuntimeError> {
+        Err(RuntimeError::NoSandbox(pod_uid.to_owned()))
     }
 
-    async fn attach(&self, _: &str, _: &str, _: StreamOptions) -> Result<Process, String> {
-        Err("no process".to_owned())
+    async fn attach(
+        &self,
+        pod_uid: &str,
+        _: &str,
+        _: StreamOptions,
+    ) -> Result<Process, RuntimeError> {
+        Err(RuntimeError::NoSandbox(pod_uid.to_owned()))
     }
 
-    async fn connect(&self, _: &str, _: u16) -> Result<tokio::net::TcpStream, String> {
-        Err("no port".to_owned())
+    async fn connect(&self, _: &str, _: u16) -> io::Result<tokio::net::TcpStream> {
+        Err(io::Error::other("no port"))
     }
 }
 

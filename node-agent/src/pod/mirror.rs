@@ -11,10 +11,28 @@ use crate::eviction::{FROM_FILE, SOURCE};
 const MIRROR: &str = "kubernetes.io/config.mirror";
 const FILE: &str = "kontiki/manifest";
 
+/// Why a file is not the manifest of a static pod.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ManifestError {
+    #[error(transparent)]
+    Unreadable(#[from] std::io::Error),
+    #[error(transparent)]
+    Syntax(#[from] yaml::Error),
+    #[error("metadata.name and spec are required")]
+    Incomplete,
+    #[error("metadata.annotations must be keys and values")]
+    Annotations,
+    #[error("spec.tolerations must be a list")]
+    Tolerations,
+}
+
 #[derive(Debug)]
 pub(crate) struct Mirror {
     /// The hash of the manifest's contents.
     hash: String,
+    namespace: String,
+    /// The name in the manifest. The pod's name has the node's as a suffix.
+    name: String,
     /// Untyped, so that the API server sees and rejects unknown fields.
     pod: Value,
 }
@@ -25,20 +43,24 @@ impl Mirror {
     ///
     /// # Errors
     /// If the manifest is not a named object in YAML or JSON.
-    pub(crate) fn parse(file: &str, manifest: &[u8]) -> Result<Self, String> {
-        let mut pod: Value = yaml::from_slice(manifest).map_err(|error| error.to_string())?;
-        if !pod["metadata"]["name"].is_string() || !pod["spec"].is_object() {
-            return Err("metadata.name and spec are required".to_owned());
+    pub(crate) fn parse(file: &str, manifest: &[u8]) -> Result<Self, ManifestError> {
+        let mut pod: Value = yaml::from_slice(manifest)?;
+        let metadata = &pod["metadata"];
+        let (Value::String(name), Value::Object(spec)) = (&metadata["name"], &pod["spec"]) else {
+            return Err(ManifestError::Incomplete);
+        };
+        if !matches!(metadata["annotations"], Value::Null | Value::Object(_)) {
+            return Err(ManifestError::Annotations);
         }
-        if !matches!(
-            pod["metadata"]["annotations"],
-            Value::Null | Value::Object(_)
-        ) {
-            return Err("metadata.annotations must be keys and values".to_owned());
-        }
-        if !matches!(pod["spec"]["tolerations"], Value::Null | Value::Array(_)) {
-            return Err("spec.tolerations must be a list".to_owned());
-        }
+        let mut tolerations = match spec.get("tolerations") {
+            None | Some(Value::Null) => Vec::new(),
+            Some(Value::Array(own)) => own.clone(),
+            Some(_) => return Err(ManifestError::Tolerations),
+        };
+
+        let name = name.clone();
+        let namespace = metadata["namespace"].as_str().filter(|it| !it.is_empty());
+        let namespace = namespace.unwrap_or("default").to_owned();
 
         // Of the parsed manifest, so that an edit of comments or layout does not replace the pod.
         let hash: String = Sha256::digest(pod.to_string())[..16]
@@ -55,25 +77,23 @@ impl Mirror {
         }
 
         // The pod cannot move, so no taint evicts it.
-        let own = pod["spec"]["tolerations"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default();
-        let any = json!({"operator": "Exists", "effect": "NoExecute"});
-        pod["spec"]["tolerations"] = own.into_iter().chain([any]).collect();
-        Ok(Self { hash, pod })
+        tolerations.push(json!({"operator": "Exists", "effect": "NoExecute"}));
+        pod["spec"]["tolerations"] = tolerations.into();
+
+        Ok(Self {
+            hash,
+            namespace,
+            name,
+            pod,
+        })
     }
 
     pub(crate) fn namespace(&self) -> &str {
-        self.pod["metadata"]["namespace"]
-            .as_str()
-            .filter(|name| !name.is_empty())
-            .unwrap_or("default")
+        &self.namespace
     }
 
     fn name(&self, node: &str) -> String {
-        let name = self.pod["metadata"]["name"].as_str().unwrap_or_default();
-        format!("{name}-{node}")
+        format!("{}-{node}", self.name)
     }
 
     /// Whether the pod has the namespace and the name of this manifest's pod.
@@ -143,6 +163,7 @@ mod tests {
             assert!(
                 Mirror::parse("a", text.as_bytes())
                     .unwrap_err()
+                    .to_string()
                     .contains(field),
                 "{text}"
             );

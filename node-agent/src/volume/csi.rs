@@ -37,6 +37,7 @@ use serde_json::json;
 
 use self::drivers::{Driver, Registrar};
 pub(crate) use self::error::CsiError;
+pub(crate) use self::expansion::ExpansionOutcome;
 pub(crate) use self::in_tree::release_in_tree;
 use self::messages::{Feature, PublishRequest, StageRequest, Texts, UnmountRequest};
 use self::records::{Record, Records};

@@ -9,24 +9,55 @@ use super::messages::{Device, DeviceHealth, DeviceId};
 use super::records::Granted;
 use crate::limits::{DRA_HEALTH_DEVICES_MAX, DRA_HEALTH_MESSAGE_BYTES_MAX, DRA_HEALTH_TIMEOUT};
 
-const UNKNOWN: &str = "Unknown";
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Health {
+    Unknown,
+    Healthy,
+    Unhealthy,
+}
+
+impl Health {
+    /// Reads a `HealthStatus` of the drivers' protocol.
+    fn from_number(number: i32) -> Self {
+        match number {
+            1 => Self::Healthy,
+            2 => Self::Unhealthy,
+            _ => Self::Unknown,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Unknown => "Unknown",
+            Self::Healthy => "Healthy",
+            Self::Unhealthy => "Unhealthy",
+        }
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Report {
-    health: &'static str,
+    health: Health,
     message: Option<String>,
 }
 
-/// Each with its expiry, unless that is beyond the clock's range.
+/// The latest report on each device of a driver.
 #[derive(Debug, Default)]
-pub(super) struct Reports(BTreeMap<DeviceId, (Report, Option<Instant>)>);
+pub(super) struct Reports(BTreeMap<DeviceId, Entry>);
+
+#[derive(Debug)]
+struct Entry {
+    report: Report,
+    /// `None` if the timeout reaches beyond the clock's range.
+    expiry: Option<Instant>,
+}
 
 impl Reports {
     /// Adds these, and drops what has expired. Returns whether a status may have changed.
     pub(super) fn update(&mut self, listed: Vec<DeviceHealth>, now: Instant) -> bool {
         let count = self.0.len();
         self.0
-            .retain(|_, (_, expiry)| expiry.is_none_or(|at| now < at));
+            .retain(|_, entry| entry.expiry.is_none_or(|at| now < at));
         let mut is_changed = self.0.len() < count;
 
         for listed in listed {
@@ -34,11 +65,7 @@ impl Reports {
                 continue;
             }
             let report = Report {
-                health: match listed.health {
-                    1 => "Healthy",
-                    2 => "Unhealthy",
-                    _ => UNKNOWN,
-                },
+                health: Health::from_number(listed.health),
                 message: Some(shortened(listed.message)).filter(|text| !text.is_empty()),
             };
             let timeout = match listed.timeout_s {
@@ -49,9 +76,9 @@ impl Reports {
             is_changed |= self
                 .0
                 .get(&listed.device)
-                .is_none_or(|(old, _)| *old != report);
-            self.0
-                .insert(listed.device, (report, now.checked_add(timeout)));
+                .is_none_or(|old| old.report != report);
+            let expiry = now.checked_add(timeout);
+            self.0.insert(listed.device, Entry { report, expiry });
         }
         is_changed
     }
@@ -61,7 +88,7 @@ impl Reports {
             pool: device.pool.clone(),
             name: device.name.clone(),
         };
-        self.0.get(&id).map(|(report, _)| report.clone())
+        self.0.get(&id).map(|entry| entry.report.clone())
     }
 }
 
@@ -82,10 +109,11 @@ pub(super) fn statuses(
 ) -> Vec<ResourceStatus> {
     let health = |(driver, device): &(String, Device)| {
         let report = report(driver, device);
+        let health = report.as_ref().map_or(Health::Unknown, |it| it.health);
         let full_name = || format!("{driver}/{}/{}", device.pool, device.name);
         ResourceHealth {
             resource_id: device.cdi_ids.first().cloned().unwrap_or_else(full_name),
-            health: Some(report.as_ref().map_or(UNKNOWN, |it| it.health).to_owned()),
+            health: Some(health.name().to_owned()),
             message: report.and_then(|report| report.message),
         }
     };
@@ -127,7 +155,7 @@ mod tests {
         assert!(!reports.update(unhealthy(-1), at(100)));
         assert!(!reports.update(Vec::new(), at(129)));
         let report = reports.get(&Device::default()).unwrap();
-        assert_eq!(report.health, "Unhealthy");
+        assert_eq!(report.health.name(), "Unhealthy");
         assert_eq!(report.message, Some("é".repeat(510) + "..."));
 
         assert!(reports.update(Vec::new(), at(130)));

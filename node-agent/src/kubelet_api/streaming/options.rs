@@ -1,5 +1,18 @@
 //! What a client asks for, from the query that the API server sends to a kubelet.
 
+/// What is wrong with a query, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum QueryError {
+    #[error("you must specify at least 1 of stdin, stdout, stderr")]
+    NoStream,
+    #[error("query parameter \"port\" is required")]
+    NoPort,
+    #[error("port {0:?} must be > 0")]
+    ZeroPort(String),
+    #[error("unable to parse {0:?} as a port")]
+    InvalidPort(String),
+}
+
 /// The streams of an exec or attach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StreamOptions {
@@ -10,9 +23,7 @@ pub(crate) struct StreamOptions {
 }
 
 impl StreamOptions {
-    /// # Errors
-    /// Worded as by the kubelet.
-    pub(crate) fn parse(query: &[(String, String)]) -> Result<Self, String> {
+    pub(crate) fn parse(query: &[(String, String)]) -> Result<Self, QueryError> {
         let is_set = |name: &str| {
             query
                 .iter()
@@ -28,7 +39,7 @@ impl StreamOptions {
         };
 
         if !options.stdin && !options.stdout && !options.stderr {
-            return Err("you must specify at least 1 of stdin, stdout, stderr".to_owned());
+            return Err(QueryError::NoStream);
         }
         Ok(options)
     }
@@ -44,17 +55,14 @@ pub(crate) fn command(query: &[(String, String)]) -> Vec<String> {
 }
 
 /// The ports of a port-forward whose protocol has a fixed number of channels.
-///
-/// # Errors
-/// Worded as by the kubelet.
-pub(crate) fn ports(query: &[(String, String)]) -> Result<Vec<u16>, String> {
+pub(crate) fn ports(query: &[(String, String)]) -> Result<Vec<u16>, QueryError> {
     let lists: Vec<&str> = query
         .iter()
         .filter(|(key, _)| key == "port")
         .map(|(_, value)| value.as_str())
         .collect();
     if lists.is_empty() {
-        return Err("query parameter \"port\" is required".to_owned());
+        return Err(QueryError::NoPort);
     }
     lists
         .iter()
@@ -63,13 +71,11 @@ pub(crate) fn ports(query: &[(String, String)]) -> Result<Vec<u16>, String> {
         .collect()
 }
 
-/// # Errors
-/// Worded as by the kubelet.
-pub(crate) fn port(text: &str) -> Result<u16, String> {
+pub(crate) fn port(text: &str) -> Result<u16, QueryError> {
     match text.parse() {
-        Ok(0) => Err(format!("port {text:?} must be > 0")),
+        Ok(0) => Err(QueryError::ZeroPort(text.to_owned())),
         Ok(port) => Ok(port),
-        Err(_) => Err(format!("unable to parse {text:?} as a port")),
+        Err(_) => Err(QueryError::InvalidPort(text.to_owned())),
     }
 }
 
@@ -86,8 +92,11 @@ mod tests {
 
     #[test]
     fn streams_are_parsed() {
-        let parse =
-            |text| StreamOptions::parse(&query(text)).map(|o| (o.stdin, o.stdout, o.stderr, o.tty));
+        let parse = |text| {
+            StreamOptions::parse(&query(text))
+                .map(|o| (o.stdin, o.stdout, o.stderr, o.tty))
+                .map_err(|error| error.to_string())
+        };
 
         assert_eq!(
             parse("input=1&output=1&error=1"),
@@ -119,7 +128,7 @@ mod tests {
         ];
         for (text, expected) in table {
             assert_eq!(
-                ports(&query(text)),
+                ports(&query(text)).map_err(|error| error.to_string()),
                 expected.map_err(str::to_owned),
                 "{text}"
             );

@@ -123,16 +123,25 @@ pub(crate) fn carrier(headers: &HeaderMap) -> Option<Carrier> {
     }
 }
 
+/// Why a client and this server have no protocol in common, in the kubelet's words.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NegotiationError {
+    #[error("unable to upgrade: header X-Stream-Protocol-Version does not exist in request")]
+    NoOffer,
+    #[error(
+        "unable to upgrade: unable to negotiate protocol: client supports [{offered}], server \
+         accepts [{accepted}]"
+    )]
+    Mismatch { offered: String, accepted: String },
+}
+
 /// The first protocol that the client offers and that `names` contains. A client that offers
 /// nothing means `""`.
-///
-/// # Errors
-/// Worded as by the kubelet.
 pub(crate) fn choose(
     headers: &HeaderMap,
     header: &HeaderName,
     names: &[&'static str],
-) -> Result<&'static str, String> {
+) -> Result<&'static str, NegotiationError> {
     let values = headers
         .get_all(header)
         .iter()
@@ -145,21 +154,15 @@ pub(crate) fn choose(
         offered.push("");
     }
     if offered.is_empty() {
-        return Err(
-            "unable to upgrade: header X-Stream-Protocol-Version does not exist in request"
-                .to_owned(),
-        );
+        return Err(NegotiationError::NoOffer);
     }
 
     let chosen = offered
         .iter()
         .find_map(|name| names.iter().find(|known| *known == name));
-    chosen.copied().ok_or_else(|| {
-        format!(
-            "unable to upgrade: unable to negotiate protocol: client supports [{}], server accepts [{}]",
-            offered.join(" "),
-            names.join(" ").trim_end()
-        )
+    chosen.copied().ok_or_else(|| NegotiationError::Mismatch {
+        offered: offered.join(" "),
+        accepted: names.join(" ").trim_end().to_owned(),
     })
 }
 
@@ -221,9 +224,15 @@ mod tests {
         assert!(
             spdy(&["v9"])
                 .unwrap_err()
+                .to_string()
                 .contains("client supports [v9], server accepts [v4.channel.k8s.io v3")
         );
-        assert!(spdy(&[]).unwrap_err().contains("does not exist in request"));
+        assert!(
+            spdy(&[])
+                .unwrap_err()
+                .to_string()
+                .contains("does not exist in request")
+        );
 
         let names = SOCKET_PROTOCOLS.map(|protocol| protocol.name);
         assert_eq!(

@@ -4,6 +4,7 @@
 //! on a `grpc-status-details-bin` that is not base64, which any pod can send, and its errors are
 //! not worded as Go's.
 
+use std::io;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -22,29 +23,50 @@ use super::http_probe::{authority, user_agent};
 use crate::io::grpc;
 use crate::limits::HEALTH_RESPONSE_BYTES_MAX;
 
-/// Succeeds if the service is serving. The error is the message of the Event.
+/// Why a probe did not succeed. The text is the message of the Event, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CheckError {
+    #[error("invalid port: {0}")]
+    Port(i32),
+    #[error(
+        "timeout: failed to connect service \"{authority}\" within {seconds}s: context deadline \
+         exceeded"
+    )]
+    ConnectTimeout { authority: String, seconds: u64 },
+    #[error("error: failed to connect service at \"{authority}\": {}", dial_error(.authority, .cause))]
+    Connect { authority: String, cause: io::Error },
+    #[error("timeout: health rpc did not complete within {seconds}s")]
+    CallTimeout { seconds: u64 },
+    #[error(
+        "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {0}"
+    )]
+    Unimplemented(String),
+    #[error("{}", .0.message)]
+    Call(grpc::CallError),
+    #[error("service unhealthy (responded with \"{0}\")")]
+    Unhealthy(String),
+}
+
+/// Succeeds if the service is serving.
 pub(crate) async fn check(
     action: &GRPCAction,
     pod_ip: &str,
     timeout: Duration,
-) -> Result<(), String> {
-    let port = u16::try_from(action.port).map_err(|_| format!("invalid port: {}", action.port))?;
+) -> Result<(), CheckError> {
+    let port = u16::try_from(action.port).map_err(|_| CheckError::Port(action.port))?;
     let authority = authority(pod_ip, port);
     let seconds = timeout.as_secs();
 
     let connecting = tokio::time::timeout(timeout, TcpStream::connect((pod_ip, port))).await;
-    let stream = connecting
-        .map_err(|_| {
-            format!("timeout: failed to connect service \"{authority}\" within {seconds}s: context deadline exceeded")
-        })?
-        .map_err(|error| {
-            format!("error: failed to connect service at \"{authority}\": {}", dial_error(&authority, &error))
-        })?;
+    let stream = match connecting {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(cause)) => return Err(CheckError::Connect { authority, cause }),
+        Err(_) => return Err(CheckError::ConnectTimeout { authority, seconds }),
+    };
 
     let service = action.service.as_deref().unwrap_or_default();
     let call = tokio::time::timeout(timeout, call(stream, &authority, service)).await;
-    let status =
-        call.map_err(|_| format!("timeout: health rpc did not complete within {seconds}s"))?;
+    let status = call.map_err(|_| CheckError::CallTimeout { seconds })?;
     verdict(status, seconds)
 }
 
@@ -52,22 +74,18 @@ fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
-fn verdict(response: Result<i32, Status>, timeout_s: u64) -> Result<(), String> {
+fn verdict(response: Result<i32, Status>, timeout_s: u64) -> Result<(), CheckError> {
     match response {
         Ok(status) if status == i32::from(ServingStatus::Serving) => Ok(()),
         Ok(status) => {
             let name = ServingStatus::try_from(status).map(|known| known.as_str_name().to_owned());
             let name = name.unwrap_or_else(|_| status.to_string());
-            Err(format!("service unhealthy (responded with \"{name}\")"))
+            Err(CheckError::Unhealthy(name))
         }
-        Err(status) => Err(match (status.code(), status.message()) {
-            (Code::Unimplemented, message) => format!(
-                "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"
-            ),
-            (Code::DeadlineExceeded, _) => {
-                format!("timeout: health rpc did not complete within {timeout_s}s")
-            }
-            _ => grpc::failure("error: health rpc probe failed", &status).message,
+        Err(status) => Err(match status.code() {
+            Code::Unimplemented => CheckError::Unimplemented(status.message().to_owned()),
+            Code::DeadlineExceeded => CheckError::CallTimeout { seconds: timeout_s },
+            _ => CheckError::Call(grpc::failure("error: health rpc probe failed", &status)),
         }),
     }
 }
@@ -209,7 +227,8 @@ mod tests {
             ),
         ];
         for (response, expected) in rows {
-            assert_eq!(verdict(response, 3).err().as_deref(), expected);
+            let error = verdict(response, 3).err().map(|error| error.to_string());
+            assert_eq!(error.as_deref(), expected);
         }
     }
 
@@ -276,7 +295,10 @@ mod tests {
                 ..GRPCAction::default()
             };
             let result = check(&action, "127.0.0.1", Duration::from_secs(20)).await;
-            assert_eq!(result, expected.map_err(str::to_owned));
+            assert_eq!(
+                result.map_err(|error| error.to_string()),
+                expected.map_err(str::to_owned)
+            );
         }
     }
 }

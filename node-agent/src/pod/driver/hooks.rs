@@ -9,9 +9,22 @@ use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use kube::ResourceExt as _;
 
 use super::context::Context;
-use super::http_probe;
+use super::http_probe::{self, RequestError};
 use crate::client::recorder::Note;
 use crate::pod::machine::Machine;
+use crate::runtime::RuntimeError;
+
+#[derive(Debug, thiserror::Error)]
+enum HookError {
+    #[error(transparent)]
+    Runtime(#[from] RuntimeError),
+    #[error("exited with {code}: {output}")]
+    Exited { code: i32, output: String },
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error("invalid handler: only exec, httpGet and sleep can run")]
+    Unsupported,
+}
 
 pub(crate) struct Hooks {
     context: Arc<Context>,
@@ -46,7 +59,7 @@ impl Hooks {
             tracing::warn!(
                 pod = self.pod.name_any(),
                 container = self.container.name,
-                error,
+                error = error.to_string(),
                 "postStart hook failed"
             );
         }
@@ -67,7 +80,7 @@ impl Hooks {
             tracing::warn!(
                 pod = self.pod.name_any(),
                 container = self.container.name,
-                error,
+                error = error.to_string(),
                 "preStop hook failed"
             );
             let note = Note {
@@ -80,7 +93,7 @@ impl Hooks {
         }
     }
 
-    async fn run(&self, hook: &LifecycleHandler) -> Result<(), String> {
+    async fn run(&self, hook: &LifecycleHandler) -> Result<(), HookError> {
         if let Some(exec) = &hook.exec {
             let uid = self.pod.uid().unwrap_or_default();
             let argv = exec.command.clone().unwrap_or_default();
@@ -88,18 +101,18 @@ impl Hooks {
                 .context
                 .containers
                 .run(&uid, &self.container.name, argv)
-                .await;
-            let result = result.map_err(|error| error.to_string())?;
-            let output = String::from_utf8_lossy(&result.output);
-            return if result.code == 0 {
-                Ok(())
-            } else {
-                Err(format!("exited with {}: {output}", result.code))
+                .await?;
+            return match result.code {
+                0 => Ok(()),
+                code => Err(HookError::Exited {
+                    code,
+                    output: String::from_utf8_lossy(&result.output).into_owned(),
+                }),
             };
         }
 
         if let Some(action) = &hook.http_get {
-            return http_probe::call_hook(action, &self.pod_ip, &self.container).await;
+            return Ok(http_probe::call_hook(action, &self.pod_ip, &self.container).await?);
         }
 
         if let Some(sleep) = &hook.sleep {
@@ -111,6 +124,6 @@ impl Hooks {
         }
 
         // The API accepts `tcpSocket` for compatibility only, and specifies that such a hook fails.
-        Err("invalid handler: only exec, httpGet and sleep can run".to_owned())
+        Err(HookError::Unsupported)
     }
 }

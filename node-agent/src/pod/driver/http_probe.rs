@@ -25,10 +25,24 @@ pub(crate) enum ProbeError {
     Body(String),
 }
 
+/// A port that is neither a valid number nor the name of one of the container's ports.
+#[derive(Debug, thiserror::Error)]
+#[error("invalid port: {0:?}")]
+pub(crate) struct InvalidPort(IntOrString);
+
+/// Why a request has no response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RequestError {
+    #[error(transparent)]
+    Port(#[from] InvalidPort),
+    #[error(transparent)]
+    Get(#[from] GetError),
+}
+
 /// A request that got no final response.
 #[derive(Debug, thiserror::Error)]
 #[error("Get \"{url}\": {cause}")]
-struct GetError {
+pub(crate) struct GetError {
     url: String,
     cause: BoxError,
 }
@@ -57,13 +71,14 @@ pub(crate) async fn probe(
     container: &Container,
     deadline: Instant,
 ) -> Result<Option<String>, ProbeError> {
-    let url = first_url(action, pod_ip, container).map_err(ProbeError::Failed)?;
+    let url = first_url(action, pod_ip, container)
+        .map_err(|error| ProbeError::Failed(error.to_string()))?;
     let response = timeout_at(deadline, follow(action, url, "probe")).await;
     let response = response.map_err(|_| ProbeError::Failed(DEADLINE_EXCEEDED.to_owned()))?;
     let response = response.map_err(|error| ProbeError::Failed(error.to_string()))?;
 
     let (head, body) = response.into_parts();
-    let body = start_of(body, deadline).await.map_err(ProbeError::Body)?;
+    let body = start_of(body, deadline).await?;
     match head.status {
         status if status.is_success() => Ok(None),
         status if status.is_redirection() => Ok(Some(format!(
@@ -82,7 +97,7 @@ pub(crate) async fn call_hook(
     action: &HTTPGetAction,
     pod_ip: &str,
     container: &Container,
-) -> Result<(), String> {
+) -> Result<(), RequestError> {
     let mut url = first_url(action, pod_ip, container)?;
     let response = match follow(action, url.clone(), "lifecycle").await {
         Err(error) if url.scheme == "https" && error.is_plain_text() => {
@@ -97,10 +112,14 @@ pub(crate) async fn call_hook(
         }
         result => result,
     };
-    response.map(drop).map_err(|error| error.to_string())
+    response.map(drop).map_err(RequestError::Get)
 }
 
-fn first_url(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<Url, String> {
+fn first_url(
+    action: &HTTPGetAction,
+    pod_ip: &str,
+    container: &Container,
+) -> Result<Url, InvalidPort> {
     let scheme = or(&action.scheme, "http");
     let host = or(&action.host, pod_ip);
     let port = port(&action.port, container)?;
@@ -222,19 +241,15 @@ pub(crate) fn user_agent(purpose: &str) -> String {
     format!("kube-{purpose}/kontiki")
 }
 
-async fn start_of(mut body: Incoming, deadline: Instant) -> Result<String, String> {
+async fn start_of(mut body: Incoming, deadline: Instant) -> Result<String, ProbeError> {
     let mut bytes = Vec::new();
     while bytes.len() < PROBE_READ_BYTES_MAX {
         let frame = timeout_at(deadline, body.frame())
             .await
-            .map_err(|_| format!("{DEADLINE_EXCEEDED} while reading body"))?;
+            .map_err(|_| ProbeError::Body(format!("{DEADLINE_EXCEEDED} while reading body")))?;
         let Some(frame) = frame else { break };
-        bytes.extend(
-            frame
-                .map_err(|error| error.to_string())?
-                .into_data()
-                .unwrap_or_default(),
-        );
+        let frame = frame.map_err(|error| ProbeError::Body(error.to_string()))?;
+        bytes.extend(frame.into_data().unwrap_or_default());
     }
 
     bytes.truncate(PROBE_BODY_BYTES_MAX);
@@ -247,7 +262,7 @@ pub(crate) async fn connect(
     container: &Container,
 ) -> Result<(), String> {
     let host = or(&action.host, pod_ip);
-    let port = port(&action.port, container)?;
+    let port = port(&action.port, container).map_err(|error| error.to_string())?;
     TcpStream::connect((host, port))
         .await
         .map(drop)
@@ -255,7 +270,7 @@ pub(crate) async fn connect(
 }
 
 /// Resolves a port number or the name of one of the container's ports.
-fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
+fn port(port: &IntOrString, container: &Container) -> Result<u16, InvalidPort> {
     let number = match port {
         IntOrString::Int(number) => Some(*number),
         IntOrString::String(name) => {
@@ -273,7 +288,7 @@ fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
     let number = number
         .and_then(|number| u16::try_from(number).ok())
         .filter(|number| *number > 0);
-    number.ok_or_else(|| format!("invalid port: {port:?}"))
+    number.ok_or_else(|| InvalidPort(port.clone()))
 }
 
 #[cfg(test)]
@@ -491,6 +506,6 @@ mod tests {
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
 
         let result = call_hook(&action, "127.0.0.1", &Container::default()).await;
-        assert!(result.unwrap_err().starts_with("Get \"https:"));
+        assert!(result.unwrap_err().to_string().starts_with("Get \"https:"));
     }
 }

@@ -281,7 +281,7 @@ impl ProbeTask {
             return grpc_probe::check(action, &self.ip, timeout)
                 .await
                 .map(|()| None)
-                .map_err(Failure::Unhealthy);
+                .map_err(|error| Failure::Unhealthy(error.to_string()));
         }
         if let Some(action) = &probe.http_get {
             let deadline = tokio::time::Instant::now() + timeout;

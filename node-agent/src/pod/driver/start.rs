@@ -237,17 +237,21 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     }
 
     let texts = [
-        (mount_points::HOSTS, context.files.hosts(uid_of(pod)), hosts),
-        (
-            mount_points::RESOLV_CONF,
-            context.files.resolv_conf(uid_of(pod)),
-            resolv_conf,
-        ),
-        (
-            mount_points::HOSTNAME,
-            context.files.hostname(uid_of(pod)),
-            format!("{short}\n"),
-        ),
+        ManagedFile {
+            target: mount_points::HOSTS,
+            path: context.files.hosts(uid_of(pod)),
+            text: hosts,
+        },
+        ManagedFile {
+            target: mount_points::RESOLV_CONF,
+            path: context.files.resolv_conf(uid_of(pod)),
+            text: resolv_conf,
+        },
+        ManagedFile {
+            target: mount_points::HOSTNAME,
+            path: context.files.hostname(uid_of(pod)),
+            text: format!("{short}\n"),
+        },
     ];
     mounts.extend(
         managed_files(texts, &mounts, privileges.read_only_root)
@@ -375,23 +379,32 @@ async fn image_user(
     })
 }
 
+/// A file that the agent writes for a pod's containers.
+struct ManagedFile {
+    /// The path in the container.
+    target: &'static str,
+    /// The path on the node.
+    path: PathBuf,
+    text: String,
+}
+
 /// Writes `/etc/hosts` and similar files, except where the pod mounts its own.
 async fn managed_files(
-    texts: [(&'static str, PathBuf, String); 3],
+    texts: [ManagedFile; 3],
     mounts: &[Mount],
     is_root_read_only: bool,
 ) -> Result<Vec<Mount>, String> {
     let wanted: Vec<_> = texts
         .into_iter()
-        .filter(|(target, ..)| {
+        .filter(|file| {
             mounts
                 .iter()
-                .all(|mount| mount.destination.as_os_str() != *target)
+                .all(|mount| mount.destination.as_os_str() != file.target)
         })
         .collect();
 
     blocking(move || {
-        let write = |(target, path, text): (&str, PathBuf, String)| {
+        let write = |ManagedFile { target, path, text }| {
             write_text(&path, &text).map_err(|error| format!("{}: {error}", path.display()))?;
             Ok(Mount {
                 destination: target.into(),

@@ -17,17 +17,17 @@ use crate::eviction::{EVICTED, is_static};
 use crate::io::blocking_at;
 use crate::limits::{MANIFEST_POLL_INTERVAL, STATIC_POD_RETRY};
 use crate::pod::admission::REJECTED;
-use crate::pod::mirror::{Mirror, origin};
+use crate::pod::mirror::{ManifestError, Mirror, origin};
 use crate::pod::preemption::PREEMPTING;
 
 /// The manifests by file name. An error says what is wrong with the file.
-type Manifests = BTreeMap<String, Result<Mirror, String>>;
+type Manifests = BTreeMap<String, Result<Mirror, ManifestError>>;
 
 enum Action<'a> {
     Create(&'a Mirror),
     Replace(&'a Mirror, &'a Pod),
     Delete(&'a Pod),
-    Report(&'a str),
+    Report(&'a ManifestError),
 }
 
 /// Polls the directory. Never returns.
@@ -65,7 +65,7 @@ fn read(dir: &Path) -> io::Result<Manifests> {
     for entry in std::fs::read_dir(dir)? {
         let file = entry?.file_name().to_string_lossy().into_owned();
         if !file.starts_with('.') && dir.join(&file).is_file() {
-            let manifest = std::fs::read(dir.join(&file)).map_err(|error| error.to_string());
+            let manifest = std::fs::read(dir.join(&file)).map_err(ManifestError::from);
             let mirror = manifest.and_then(|manifest| Mirror::parse(&file, &manifest));
             manifests.insert(file, mirror);
         }

@@ -21,7 +21,6 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
-use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::task::JoinError;
 
@@ -53,12 +52,20 @@ pub(crate) type States = Arc<[Mutex<State>]>;
 #[derive(Debug, Default)]
 pub(crate) struct State {
     is_ready: bool,
-    /// Issued tokens with the period in which they need no renewal, by path.
-    tokens: BTreeMap<String, (String, std::ops::Range<Timestamp>)>,
+    /// The issued tokens, by their paths.
+    tokens: BTreeMap<String, projected::Token>,
     /// The credentials, by the index of their source.
     credentials: BTreeMap<usize, pod_certificate::Credential>,
     /// The size of a claim's volume, as far as this node has expanded it.
     size_bytes: Option<i64>,
+}
+
+/// A volume that is not ready. The text is a kubelet's, which users search for.
+#[derive(Debug, thiserror::Error)]
+#[error("MountVolume.SetUp failed for volume \"{volume}\" : {cause}")]
+struct MountError {
+    volume: String,
+    cause: SetUpError,
 }
 
 pub(crate) fn states(pod: &Pod) -> States {
@@ -83,7 +90,7 @@ pub(crate) async fn prepare(
         let failures: Vec<_> = join_all(each)
             .await
             .into_iter()
-            .filter_map(Result::err)
+            .filter_map(|result| Some(result.err()?.to_string()))
             .collect();
         if !failures.is_empty() {
             return Err(failures.join("; "));
@@ -97,18 +104,11 @@ async fn make_ready(
     pod: &Arc<Pod>,
     volume: &Volume,
     state: &Mutex<State>,
-) -> Result<(), String> {
+) -> Result<(), MountError> {
     // Tokens and objects age while the pod waits for another volume.
     if state.lock().is_ready && !plan::is_refreshed(volume) {
         return Ok(());
     }
-
-    let message = |error| {
-        format!(
-            "MountVolume.SetUp failed for volume \"{}\" : {error}",
-            volume.name
-        )
-    };
 
     let started = std::time::Instant::now();
     let prepared = prepare_volume(context, pod, volume, state).await;
@@ -119,7 +119,10 @@ async fn make_ready(
     };
     let labels = ["false", "volume_mount", status, metrics::plugin(volume)];
     crate::metrics::STORAGE.observe(labels, started.elapsed().as_secs_f64());
-    prepared.map_err(message)?;
+    prepared.map_err(|cause| MountError {
+        volume: volume.name.clone(),
+        cause,
+    })?;
 
     expansion::follow(context, pod, volume, state).await;
     state.lock().is_ready = true;

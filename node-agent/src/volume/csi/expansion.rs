@@ -1,7 +1,10 @@
-//! Has a driver grow a published volume, and reports that in the claim. [`crate::volume::expansion`]
-//! decides.
+//! Asks a CSI driver to expand a published volume, and reports the result in the claim's status.
+//! [`crate::volume::expansion`] decides whether an expansion is due.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a failure's condition states its time"
+)]
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimStatus, Pod};
 use k8s_openapi::jiff::Timestamp;
@@ -18,6 +21,13 @@ use crate::volume::expansion::{self, Expansion};
 
 const METHOD: &str = "NodeExpandVolume";
 
+/// How an expansion has ended, unless it has failed.
+pub(crate) enum ExpansionOutcome {
+    Expanded,
+    /// The driver does not expand volumes on the node.
+    Unsupported,
+}
+
 impl Csi {
     /// Whether the pod has a volume whose driver expands volumes on the node.
     pub(crate) fn may_expand(&self, pod: &Pod) -> bool {
@@ -27,18 +37,18 @@ impl Csi {
         })
     }
 
-    /// Returns false if the driver does not expand volumes on the node.
     pub(crate) async fn expand(
         &self,
         pod: &Pod,
-        (volume, access): (&CsiVolume, Access),
+        volume: &CsiVolume,
+        access: Access,
         mut claim: PersistentVolumeClaim,
         expansion: Expansion,
-    ) -> Result<bool, CsiError> {
+    ) -> Result<ExpansionOutcome, CsiError> {
         let source = &volume.source;
         let driver = self.driver(&source.driver)?;
         if !driver.has(Feature::Expansion) {
-            return Ok(false);
+            return Ok(ExpansionOutcome::Unsupported);
         }
 
         let request = self
@@ -50,7 +60,7 @@ impl Csi {
             .await;
         if expansion.is_reported {
             driver.call(METHOD, request).await?;
-            return Ok(true);
+            return Ok(ExpansionOutcome::Expanded);
         }
 
         self.report(&mut claim, expansion::begin).await?;
@@ -70,7 +80,7 @@ impl Csi {
             expansion::finish(status, expansion.size)
         })
         .await?;
-        Ok(true)
+        Ok(ExpansionOutcome::Expanded)
     }
 
     async fn request(

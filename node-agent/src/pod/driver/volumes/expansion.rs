@@ -9,7 +9,7 @@ use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::Note;
 use crate::pod::driver::context::Context;
 use crate::volume::claim::{self, Source};
-use crate::volume::csi::{Access, CsiError};
+use crate::volume::csi::{Access, CsiError, ExpansionOutcome};
 use crate::volume::expansion;
 
 /// A failure is an Event, and no reason to keep the pod from the data that it has.
@@ -60,13 +60,13 @@ async fn expand(context: &Context, pod: &Pod, bound: Bound, state: &Mutex<State>
     let name = &csi.name;
     let size_bytes = due.size_bytes;
     let (is_warning, reason, message) =
-        match context.csi.expand(pod, (&csi, access), claim, due).await {
-            Ok(true) => {
+        match context.csi.expand(pod, &csi, access, claim, due).await {
+            Ok(ExpansionOutcome::Expanded) => {
                 state.lock().size_bytes = Some(size_bytes);
                 let message = format!("MountVolume.NodeExpandVolume succeeded for volume {name:?}");
                 (false, "FileSystemResizeSuccessful", message)
             }
-            Ok(false) | Err(CsiError::ClaimChanged) => return,
+            Ok(ExpansionOutcome::Unsupported) | Err(CsiError::ClaimChanged) => return,
             Err(error) => {
                 let message = format!("NodeExpandVolume failed for volume {name:?} : {error}");
                 (true, "VolumeResizeFailed", message)

@@ -22,6 +22,14 @@ use crate::spec::spec_of;
 use crate::volume::mount_points::MountPoints;
 use crate::volume::{certificates, disk, plan};
 
+/// A token of a service account.
+#[derive(Debug)]
+pub(super) struct Token {
+    text: String,
+    /// The period in which the token needs no renewal.
+    fresh: Range<Timestamp>,
+}
+
 pub(super) async fn prepare(
     context: &Arc<Context>,
     pod: &Pod,
@@ -78,8 +86,8 @@ async fn current_tokens(
             .lock()
             .tokens
             .get(&source.path)
-            .filter(|(_, fresh)| fresh.contains(&now))
-            .map(|(token, _)| token.clone());
+            .filter(|token| token.fresh.contains(&now))
+            .map(|token| token.text.clone());
         let token = match current {
             Some(token) => token,
             None => {
@@ -90,11 +98,11 @@ async fn current_tokens(
                     .filter(|audience| !audience.is_empty());
                 let response = context.api.token(pod, audience, lifetime_s).await;
                 let (token, expires) = response.map_err(SetUpError::Token)?;
-                let fresh = fresh_period(now, lifetime_s, expires);
-                state
-                    .lock()
-                    .tokens
-                    .insert(source.path.clone(), (token.clone(), fresh));
+                let issued = Token {
+                    text: token.clone(),
+                    fresh: fresh_period(now, lifetime_s, expires),
+                };
+                state.lock().tokens.insert(source.path.clone(), issued);
                 token
             }
         };
