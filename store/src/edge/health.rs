@@ -38,6 +38,17 @@ impl Check {
     }
 }
 
+/// Why a check has failed, in etcd's words.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error("alarm activated: CORRUPT")]
+    Corrupt,
+    #[error("not supported for learner")]
+    Learner,
+    #[error(transparent)]
+    Read(#[from] StoreError),
+}
+
 /// A probe and its checks.
 #[derive(Clone, Copy, Debug)]
 struct Probe {
@@ -94,8 +105,8 @@ fn handler(probe: Probe) -> MethodRouter<Edge> {
 }
 
 /// Lists the outcomes if one failed or if `verbose` is set.
-fn report(outcomes: &[(Check, Result<(), String>)], verbose: bool) -> Response {
-    let line = |(check, outcome): &(Check, Result<(), String>)| match outcome {
+fn report(outcomes: &[(Check, Result<(), CheckError>)], verbose: bool) -> Response {
+    let line = |(check, outcome): &(Check, Result<(), CheckError>)| match outcome {
         Ok(()) => format!("[+]{} ok\n", check.name()),
         Err(reason) => format!("[-]{} failed: {reason}\n", check.name()),
     };
@@ -188,26 +199,20 @@ fn unhealthy(alarms: &[pb::AlarmMember], query: &Query, has_leader: bool) -> Opt
 }
 
 impl Edge {
-    async fn check(&self, check: Check) -> Result<(), String> {
-        let text = |error: StoreError| error.to_string();
+    async fn check(&self, check: Check) -> Result<(), CheckError> {
         match check {
             Check::DataCorruption => {
-                if self
-                    .member
-                    .alarms()
-                    .iter()
-                    .any(|a| a.alarm() == pb::AlarmType::Corrupt)
-                {
-                    Err("alarm activated: CORRUPT".to_owned())
+                let alarms = self.member.alarms();
+                let is_corrupt = alarms.iter().any(|it| it.alarm() == pb::AlarmType::Corrupt);
+                if is_corrupt {
+                    Err(CheckError::Corrupt)
                 } else {
                     Ok(())
                 }
             }
-            Check::SerializableRead => self.read_serializable().map_err(text),
-            Check::LinearizableRead => self.read_linearizable().await.map_err(text),
-            Check::NonLearner if self.member.status().is_learner => {
-                Err("not supported for learner".to_owned())
-            }
+            Check::SerializableRead => Ok(self.read_serializable()?),
+            Check::LinearizableRead => Ok(self.read_linearizable().await?),
+            Check::NonLearner if self.member.status().is_learner => Err(CheckError::Learner),
             Check::NonLearner => Ok(()),
         }
     }
@@ -286,7 +291,7 @@ mod tests {
 
     #[tokio::test]
     async fn reports_list_checks_if_one_fails_or_on_request() {
-        let check = async |outcomes: &[(Check, Result<(), String>)],
+        let check = async |outcomes: &[(Check, Result<(), CheckError>)],
                            verbose,
                            status: u16,
                            expected: &str| {
@@ -296,10 +301,7 @@ mod tests {
             assert_eq!(body, expected);
         };
         let good = (Check::SerializableRead, Ok(()));
-        let bad = (
-            Check::LinearizableRead,
-            Err("etcdserver: request timed out".to_owned()),
-        );
+        let bad = (Check::LinearizableRead, Err(StoreError::Timeout.into()));
         check(std::slice::from_ref(&good), false, 200, "ok\n").await;
         check(
             std::slice::from_ref(&good),
