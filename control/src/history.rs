@@ -129,6 +129,22 @@ pub struct Subject {
     pub name: String,
 }
 
+impl Subject {
+    /// The namespace in which access to the object is authorized. As in the API, a Namespace is
+    /// within itself.
+    pub(crate) fn scope(&self) -> &str {
+        if self.resource == "namespaces" {
+            &self.name
+        } else {
+            &self.namespace
+        }
+    }
+
+    pub(crate) fn is_secret(&self) -> bool {
+        self.resource == "secrets"
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// The `resourceVersion` that the write gave the object.

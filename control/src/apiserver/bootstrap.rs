@@ -357,7 +357,8 @@ async fn reconcile_role(api: &Api, default: defaults::Default) -> Result<(), Api
 /// `system:public-info-viewer` was split from `system:discovery`. If an administrator has taken
 /// control of that binding, a new one for public information is no more open than it.
 fn with_restriction_of_discovery(api: &Api, mut default: Value) -> Value {
-    if default["roleRef"]["name"] != "system:public-info-viewer" {
+    let role = rbac_v1::ClusterRoleBinding::of(&default).role_ref();
+    if role.name() != "system:public-info-viewer" {
         return default;
     }
 

@@ -12,10 +12,33 @@ use serde_json::Value;
 use super::delta::{DERIVED_ANNOTATIONS, essence, is_in_effect, revert};
 use super::{Change, Point, Verb, Write};
 
-const NEVER_DELETES: &str = "it did not exist at that point; undo never deletes";
+/// Why an earlier version of an object cannot be had.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoreError {
+    #[error("version {0} is not in its history")]
+    UnknownVersion(i64),
+    #[error("the content of version {version} is not known: {why}")]
+    Omitted { version: i64, why: String },
+    #[error("its deletion is not in the history")]
+    UnrecordedDeletion,
+    #[error(
+        "version {version} was written as {api_version}, and later ones in another API version"
+    )]
+    OtherApiVersion { version: i64, api_version: String },
+    #[error("no user has changed it since its creation, or since the history begins")]
+    Unchanged,
+    #[error("it did not exist at that point; undo never deletes")]
+    DidNotExist,
+    #[error("{user} has created it again")]
+    Recreated { user: String },
+    #[error("somebody else has deleted it since")]
+    DeletedSince,
+    #[error("the fields of version {0} have changed again since")]
+    Overwritten(i64),
+}
 
 /// The object that a change found, given the one that it left.
-fn preceding(left: Option<Value>, change: &Change) -> Result<Option<Value>, String> {
+fn preceding(left: Option<Value>, change: &Change) -> Result<Option<Value>, RestoreError> {
     let version = change.version;
     let Write {
         verb,
@@ -27,20 +50,22 @@ fn preceding(left: Option<Value>, change: &Change) -> Result<Option<Value>, Stri
     } = &change.write;
 
     if let Some(why) = omitted {
-        return Err(format!(
-            "the content of version {version} is not known: {why}"
-        ));
+        return Err(RestoreError::Omitted {
+            version,
+            why: why.clone(),
+        });
     }
 
     match (verb, left) {
         (Verb::Created, _) => Ok(None),
         (Verb::Deleted, _) => Ok(Some(before.clone())),
-        (Verb::Updated | Verb::Deleting, None) => {
-            Err("its deletion is not in the history".to_owned())
+        (Verb::Updated | Verb::Deleting, None) => Err(RestoreError::UnrecordedDeletion),
+        (_, Some(left)) if left["apiVersion"] != **api_version => {
+            Err(RestoreError::OtherApiVersion {
+                version,
+                api_version: api_version.clone(),
+            })
         }
-        (_, Some(left)) if left["apiVersion"] != **api_version => Err(format!(
-            "version {version} was written as {api_version}, and later ones in another API version"
-        )),
         (_, Some(mut object)) => {
             revert(&mut object, before, after);
             Ok(Some(essence(&object)))
@@ -92,7 +117,7 @@ pub(crate) fn version_at<'a>(
     present: Option<&Value>,
     changes: &'a [Change],
     point: Point,
-) -> Result<Past<'a>, String> {
+) -> Result<Past<'a>, RestoreError> {
     let first_undone = match point {
         Point::At(version) => position(changes, version)? + 1,
         Point::Before(version) => position(changes, version)?,
@@ -109,12 +134,7 @@ pub(crate) fn version_at<'a>(
                 Some((at, change)) if change.write.verb != Verb::Created => at,
                 // It was created again, so go back to before the deletion that precedes this.
                 Some((at @ 1.., _)) => at - 1,
-                _ => {
-                    return Err(
-                        "no user has changed it since its creation, or since the history begins"
-                            .to_owned(),
-                    );
-                }
+                _ => return Err(RestoreError::Unchanged),
             }
         }
     };
@@ -127,9 +147,9 @@ pub(crate) fn without<'a>(
     present: Option<&Value>,
     changes: &'a [Change],
     versions: &[i64],
-) -> Result<Past<'a>, String> {
+) -> Result<Past<'a>, RestoreError> {
     let positions = versions.iter().map(|version| position(changes, *version));
-    let positions = positions.collect::<Result<BTreeSet<usize>, String>>()?;
+    let positions = positions.collect::<Result<BTreeSet<usize>, RestoreError>>()?;
     let is_deletion =
         |at: &usize| matches!(changes[*at].write.verb, Verb::Deleting | Verb::Deleted);
     let deletion = positions
@@ -147,10 +167,12 @@ pub(crate) fn without<'a>(
         .into_iter()
         .find(is_of_another)
     {
-        return Err(format!("{} has created it again", change.write.user));
+        return Err(RestoreError::Recreated {
+            user: change.write.user.clone(),
+        });
     }
     if present.is_none() && deletion == changes.len() {
-        return Err("somebody else has deleted it since".to_owned());
+        return Err(RestoreError::DeletedSince);
     }
 
     let mut past = earlier(present, &changes[deletion..])?;
@@ -162,27 +184,24 @@ pub(crate) fn without<'a>(
             ..
         } = &change.write;
         if omitted.is_none() && !is_in_effect(&past.object, before, after) {
-            return Err(format!(
-                "the fields of version {} have changed again since",
-                change.version
-            ));
+            return Err(RestoreError::Overwritten(change.version));
         }
 
-        past.object = preceding(Some(past.object), change)?.ok_or(NEVER_DELETES)?;
+        past.object = preceding(Some(past.object), change)?.ok_or(RestoreError::DidNotExist)?;
         past.undone.insert(0, change);
     }
     Ok(past)
 }
 
-fn position(changes: &[Change], version: i64) -> Result<usize, String> {
+fn position(changes: &[Change], version: i64) -> Result<usize, RestoreError> {
     let found = changes.iter().position(|change| change.version == version);
-    found.ok_or_else(|| format!("version {version} is not in its history"))
+    found.ok_or(RestoreError::UnknownVersion(version))
 }
 
-fn earlier<'a>(present: Option<&Value>, undone: &'a [Change]) -> Result<Past<'a>, String> {
+fn earlier<'a>(present: Option<&Value>, undone: &'a [Change]) -> Result<Past<'a>, RestoreError> {
     let state = undone.iter().rev().try_fold(present.cloned(), preceding)?;
     Ok(Past {
-        object: state.ok_or(NEVER_DELETES)?,
+        object: state.ok_or(RestoreError::DidNotExist)?,
         undone: undone.iter().collect(),
     })
 }
@@ -289,8 +308,10 @@ mod tests {
 
     fn undone(steps: &[(&str, Value)], point: Point) -> String {
         let (present, changes) = story(steps);
-        version_at(present.as_ref(), &changes, point)
-            .map_or_else(|why| why, |past| past.object["spec"].to_string())
+        version_at(present.as_ref(), &changes, point).map_or_else(
+            |why| why.to_string(),
+            |past| past.object["spec"].to_string(),
+        )
     }
 
     #[test]
@@ -350,7 +371,7 @@ mod tests {
 
         assert_eq!(spec(&[2]).unwrap(), r#"{"a":1,"b":3}"#);
         assert_eq!(
-            spec(&[2, 3]).unwrap_err(),
+            spec(&[2, 3]).unwrap_err().to_string(),
             "the fields of version 3 have changed again since"
         );
     }
@@ -364,6 +385,7 @@ mod tests {
         assert!(
             version_at(present.as_ref(), &changes, Point::At(1))
                 .unwrap_err()
+                .to_string()
                 .ends_with("too large")
         );
     }

@@ -50,6 +50,33 @@ pub(super) struct Release {
     pub is_pending: bool,
 }
 
+/// The state of a revision, from the label `status` of Helm's record.
+#[derive(PartialEq)]
+enum Status {
+    Deployed,
+    Uninstalled,
+    /// An installation, an upgrade or a rollback is under way.
+    Pending,
+    /// Failed, superseded or being uninstalled.
+    Other,
+}
+
+impl Status {
+    fn of(record: &Value) -> Self {
+        match label(record, "status") {
+            "deployed" => Self::Deployed,
+            "uninstalled" => Self::Uninstalled,
+            status if status.starts_with("pending") => Self::Pending,
+            _ => Self::Other,
+        }
+    }
+}
+
+fn label<'a>(record: &'a Value, key: &str) -> &'a str {
+    let labels = typed::metadata(record).labels();
+    labels.get(key).unwrap_or_default()
+}
+
 impl Release {
     /// Completes what the live objects suggest from Helm's record, if there is one.
     pub(super) async fn read(mut self, client: &Client) -> kube::Result<Self> {
@@ -58,25 +85,21 @@ impl Release {
         };
 
         let mut records = records(client, name).await?;
-        let label = |record: &Value, key| {
-            let labels = typed::metadata(record).labels();
-            labels.get(key).unwrap_or_default().to_owned()
-        };
         records.sort_by_key(|record| label(record, "version").parse::<u64>().unwrap_or(0));
 
         let Some(last) = records
             .last()
-            .filter(|last| label(last, "status") != "uninstalled")
+            .filter(|last| Status::of(last) != Status::Uninstalled)
         else {
             return Ok(self);
         };
         // After a failed upgrade, Helm still compares with the last deployed revision.
         let deployed = records
             .iter()
-            .rfind(|record| label(record, "status") == "deployed");
+            .rfind(|record| Status::of(record) == Status::Deployed);
 
         self.exists = true;
-        self.is_pending = label(last, "status").starts_with("pending");
+        self.is_pending = Status::of(last) == Status::Pending;
         if let Some(last) = open(last) {
             self.is_server_side = last["apply_method"] == "ssa";
         }

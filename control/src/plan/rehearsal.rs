@@ -234,15 +234,15 @@ impl Rehearsal {
     }
 
     fn patch(&mut self, target: &Target, patch: &Value) {
-        if let Some(kept) = patch["status"]["volumesAttached"].as_array()
+        let kept = typed::core_v1::Node::of(patch).status().volumes_attached();
+        if kept.json().is_array()
             && let Some(node) = self.sandbox.cluster.nodes.get(&target.key).cloned()
         {
             let attached = node
                 .status
                 .iter()
                 .flat_map(|it| it.volumes_attached.iter().flatten());
-            for volume in attached.filter(|volume| kept.iter().all(|it| it["name"] != volume.name))
-            {
+            for volume in attached.filter(|volume| kept.iter().all(|it| it.name() != volume.name)) {
                 self.note(
                     Harm::Detached,
                     format!("{} on {}", volume.name, node.name()),

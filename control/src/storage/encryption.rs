@@ -133,17 +133,17 @@ impl Keys {
         }
     }
 
-    fn open(&self, kind: &Kind, stored: &Stored) -> Result<Bytes, String> {
+    fn open(&self, kind: &Kind, stored: &Stored) -> Result<Bytes, OpenError> {
         let given = self.given_providers(kind);
         if !stored.value.starts_with(ENCRYPTED.as_bytes()) {
             return match (given, &self.given) {
                 (Some(providers), Some(Configuration { file, .. }))
                     if !providers.contains(&None) =>
                 {
-                    Err(format!(
-                        "it is not encrypted, and {file} has no provider identity for {}",
-                        kind.resource
-                    ))
+                    Err(OpenError::NotEncrypted {
+                        file: file.clone(),
+                        resource: kind.resource.clone(),
+                    })
                 }
                 _ => Ok(stored.value.clone()),
             };
@@ -154,15 +154,15 @@ impl Keys {
         let keys = given.into_iter().flatten().chain(&self.managed).flatten();
         let mut named = keys.filter(|key| key.is_named_by(&stored.value)).peekable();
         let name = key_name(&stored.value).unwrap_or_default();
-        let file = self.file_for(kind);
+        let file = || self.file_for(kind).to_owned();
         if named.peek().is_none() {
-            return Err(missing(&name, file));
+            return Err(OpenError::MissingKey { name, file: file() });
         }
 
         let plain = named.find_map(|key| key.decrypt(&stored.key, &stored.value));
         plain
             .map(Bytes::from)
-            .ok_or_else(|| format!("the key {name:?} in {file} is wrong, or the value is damaged"))
+            .ok_or_else(|| OpenError::WrongKey { name, file: file() })
     }
 
     fn file_for(&self, kind: &Kind) -> &str {
@@ -218,7 +218,7 @@ impl Encryption {
     }
 
     /// The plain text of a stored value, or why there is none.
-    pub(crate) fn open(&self, kind: &Kind, stored: &Stored) -> Result<Bytes, String> {
+    pub(crate) fn open(&self, kind: &Kind, stored: &Stored) -> Result<Bytes, OpenError> {
         let keys = self.keys.borrow().clone();
         keys.open(kind, stored).inspect_err(|why| self.report(why))
     }
@@ -237,18 +237,25 @@ impl Encryption {
         }
     }
 
-    fn report(&self, why: &str) {
+    fn report(&self, why: &OpenError) {
         let mut reported = self.reported.lock();
-        if reported.len() < limits::UNREADABLE_NAMED_MAX && reported.insert(why.to_owned()) {
+        if reported.len() < limits::UNREADABLE_NAMED_MAX && reported.insert(why.to_string()) {
             tracing::error!("cannot read some stored objects, which are kept: {why}");
         }
     }
 }
 
-fn missing(name: &str, file: &str) -> String {
-    format!(
+/// Why a stored value has no plain text. `file` is the one that should have the key.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenError {
+    #[error("it is not encrypted, and {file} has no provider identity for {resource}")]
+    NotEncrypted { file: String, resource: String },
+    #[error(
         "the encryption key {name:?} is missing from {file}: put it back from a backup or another server"
-    )
+    )]
+    MissingKey { name: String, file: String },
+    #[error("the key {name:?} in {file} is wrong, or the value is damaged")]
+    WrongKey { name: String, file: String },
 }
 
 /// The name of the key that has encrypted a value.

@@ -11,6 +11,7 @@ use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_rules::names;
 use kontiki_schema::json::html_escaped;
 use kontiki_schema::status::ApiError;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::WriteOptions;
@@ -65,6 +66,27 @@ enum Refusal {
     Failed(String),
 }
 
+/// The value of an audit annotation about a call of a mutating webhook.
+#[derive(Serialize)]
+struct Record<'a> {
+    configuration: &'a str,
+    webhook: &'a str,
+    #[serde(flatten)]
+    effect: Effect,
+}
+
+#[derive(Serialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+enum Effect {
+    Mutation {
+        mutated: bool,
+    },
+    Patch {
+        patch: Vec<Map<String, Value>>,
+        patch_type: &'static str,
+    },
+}
+
 impl Invocation<'_> {
     /// Calls a mutating webhook, and returns the object if it has changed it.
     ///
@@ -74,9 +96,8 @@ impl Invocation<'_> {
         let patch = self.call(admission, review::answer).await;
         let changed = patch.and_then(|patch| patch.map_or(Ok(None), |patch| self.apply(&patch)));
 
-        let mut record = self.record();
-        record["mutated"] = matches!(changed, Ok(Some(_))).into();
-        self.annotate(MUTATION_ANNOTATION, &record.to_string());
+        let mutated = matches!(changed, Ok(Some(_)));
+        self.record(MUTATION_ANNOTATION, Effect::Mutation { mutated });
         changed.or_else(|refusal| self.judge(refusal, MUTATION_ANNOTATION).map(|()| None))
     }
 
@@ -171,10 +192,11 @@ impl Invocation<'_> {
         let new = self.review.patched(patch).map_err(internal)?;
 
         operations.iter_mut().for_each(Map::sort_keys);
-        let mut record = self.record();
-        record["patch"] = operations.into();
-        record["patchType"] = "JSONPatch".into();
-        self.annotate(PATCH_ANNOTATION, &record.to_string());
+        let effect = Effect::Patch {
+            patch: operations,
+            patch_type: "JSONPatch",
+        };
+        self.record(PATCH_ANNOTATION, effect);
         Ok(Some(new).filter(|new| new != self.review.object))
     }
 
@@ -198,8 +220,13 @@ impl Invocation<'_> {
         text(&self.hook.own.object, "/name")
     }
 
-    fn record(&self) -> Value {
-        json!({"configuration": &*self.hook.configuration, "webhook": self.name()})
+    fn record(&self, prefix: &str, effect: Effect) {
+        let record = Record {
+            configuration: &self.hook.configuration,
+            webhook: self.name(),
+            effect,
+        };
+        self.annotate(prefix, &json!(record).to_string());
     }
 
     fn annotate(&self, prefix: &str, value: &str) {

@@ -7,7 +7,7 @@
 //! Discovery never waits for such a server. It shows what [`availability`] has last fetched.
 
 mod availability;
-mod resources;
+pub(super) mod resources;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,6 +27,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use self::availability::CheckError;
 use super::backends::Backends;
 use super::backends::outgoing::{Destination, OutgoingError};
 use super::backends::pod_stream::{unanswered, unreachable};
@@ -42,7 +43,7 @@ pub(crate) type ApiServices = BTreeMap<String, Arc<ApiService>>;
 pub(crate) struct ApiService {
     pub(super) spec: Value,
     /// The outcome of the last check. `None` before the first one, and for a local APIService.
-    checked: Option<Result<Published, String>>,
+    checked: Option<Result<Published, CheckError>>,
 }
 
 /// What another server publishes about a group-version.

@@ -11,9 +11,11 @@ use kontiki_kinds::catalog::apiregistration::priority::Priority;
 use kontiki_kinds::catalog::custom::version::by_preference;
 use kontiki_kinds::catalog::json_fields::{first_set, flag, items, text};
 use kontiki_kinds::catalog::{Catalog, Kind, Subresource, group_version};
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use super::aggregation::resources::{self, Resource, ResponseKind};
 use super::aggregation::{ApiService, ApiServices};
 
 /// A group, with its preferred version first.
@@ -27,6 +29,59 @@ struct Version<'a> {
     priority: Priority,
     /// Replaces our own kinds, such as those of `metrics.k8s.io`.
     remote: Option<&'a ApiService>,
+}
+
+/// A group in the legacy format. Only one that is served by itself names its type.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ApiGroup<'a> {
+    name: &'a str,
+    versions: Vec<GroupVersion<'a>>,
+    preferred_version: Option<GroupVersion<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kind: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    api_version: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct GroupVersion<'a> {
+    group_version: String,
+    version: &'a str,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ApiResourceList<'a> {
+    kind: &'a str,
+    /// Upstream omits it for the core group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    api_version: Option<&'a str>,
+    group_version: String,
+    resources: Vec<ApiResource<'a>>,
+}
+
+/// A resource or a subresource in the legacy format.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ApiResource<'a> {
+    name: String,
+    singular_name: &'a str,
+    namespaced: bool,
+    /// Only a subresource of another group or version has this and `version`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<&'a str>,
+    kind: &'a str,
+    verbs: &'a [String],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    short_names: &'a [String],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    categories: &'a [String],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    storage_version_hash: Option<String>,
 }
 
 /// All groups but the core group, in the order of their priorities.
@@ -105,7 +160,8 @@ pub(super) fn core_versions(address: &str) -> Value {
 
 /// `/apis`.
 pub(super) fn group_list(groups: &[Group<'_>]) -> Value {
-    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups.iter().map(legacy_group).collect::<Value>()})
+    let groups: Vec<_> = groups.iter().map(legacy_group).collect();
+    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
 /// The paths of all groups and their versions.
@@ -124,18 +180,26 @@ pub(super) fn paths(groups: &[Group<'_>]) -> Vec<String> {
 
 /// `/apis/<group>`.
 pub(super) fn group(groups: &[Group<'_>], name: &str) -> Option<Value> {
-    let mut group = legacy_group(groups.iter().find(|group| group.name == name)?);
-    group["kind"] = "APIGroup".into();
-    group["apiVersion"] = "v1".into();
-    Some(group)
+    let group = groups.iter().find(|group| group.name == name)?;
+    Some(json!(ApiGroup {
+        kind: Some("APIGroup"),
+        api_version: Some("v1"),
+        ..legacy_group(group)
+    }))
 }
 
-fn legacy_group(group: &Group<'_>) -> Value {
-    let names = group.versions.iter().map(|version| version.name);
-    let versions: Value = names
-        .map(|name| json!({"groupVersion": group_version(group.name, name), "version": name}))
-        .collect();
-    json!({"name": group.name, "versions": versions, "preferredVersion": versions[0]})
+fn legacy_group<'a>(group: &Group<'a>) -> ApiGroup<'a> {
+    let entry = |version: &Version<'a>| GroupVersion {
+        group_version: group_version(group.name, version.name),
+        version: version.name,
+    };
+    ApiGroup {
+        name: group.name,
+        versions: group.versions.iter().map(entry).collect(),
+        preferred_version: group.versions.first().map(entry),
+        kind: None,
+        api_version: None,
+    }
 }
 
 /// `/api/v1`, `/apis/<group>/<version>`.
@@ -157,26 +221,28 @@ pub(super) fn resource_list(catalog: &Catalog, group: &str, version: &str) -> Op
         return None;
     }
 
-    let mut list = json!({"kind": "APIResourceList"});
-    // Upstream omits `apiVersion` for the core group.
-    if !group.is_empty() {
-        list["apiVersion"] = "v1".into();
-    }
-    list["groupVersion"] = group_version(group, version).into();
-    list["resources"] = resources.into();
-    Some(list)
+    Some(json!(ApiResourceList {
+        kind: "APIResourceList",
+        api_version: (!group.is_empty()).then_some("v1"),
+        group_version: group_version(group, version),
+        resources,
+    }))
 }
 
-fn legacy(catalog: &Catalog, kind: &Kind) -> Value {
-    let mut resource = json!({
-        "name": &kind.resource, "singularName": &kind.singular, "namespaced": kind.namespaced, "kind": &kind.kind,
-        "verbs": kind.verbs,
-    });
-    names(&mut resource, kind);
-    if kind.is_stored() {
-        resource["storageVersionHash"] = storage_version_hash(catalog, kind).into();
+fn legacy<'a>(catalog: &Catalog, kind: &'a Kind) -> ApiResource<'a> {
+    ApiResource {
+        name: kind.resource.clone(),
+        singular_name: &kind.singular,
+        namespaced: kind.namespaced,
+        kind: &kind.kind,
+        verbs: &kind.verbs,
+        short_names: &kind.short_names,
+        categories: &kind.categories,
+        storage_version_hash: kind
+            .is_stored()
+            .then(|| storage_version_hash(catalog, kind)),
+        ..ApiResource::default()
     }
-    resource
 }
 
 /// Changes with the version in which objects are stored, which tells a migrator to rewrite them.
@@ -196,115 +262,107 @@ fn storage_version_hash(catalog: &Catalog, kind: &Kind) -> String {
     STANDARD.encode(&Sha256::digest(format!("{stored}/{}", kind.kind))[..8])
 }
 
-fn names(resource: &mut Value, kind: &Kind) {
-    if !kind.short_names.is_empty() {
-        resource["shortNames"] = json!(kind.short_names);
+fn legacy_subresource<'a>(kind: &Kind, sub: &'a Subresource) -> ApiResource<'a> {
+    let is_foreign = sub.group != kind.group || sub.version != kind.version;
+    ApiResource {
+        name: format!("{}/{}", kind.resource, sub.name),
+        namespaced: kind.namespaced,
+        group: is_foreign.then_some(sub.group.as_str()),
+        version: is_foreign.then_some(sub.version.as_str()),
+        kind: &sub.kind,
+        verbs: &sub.verbs,
+        ..ApiResource::default()
     }
-    if !kind.categories.is_empty() {
-        resource["categories"] = json!(kind.categories);
-    }
-}
-
-fn legacy_subresource(kind: &Kind, sub: &Subresource) -> Value {
-    let mut resource = Map::new();
-    resource.insert(
-        "name".into(),
-        format!("{}/{}", &kind.resource, &sub.name).into(),
-    );
-    resource.insert("singularName".into(), "".into());
-    resource.insert("namespaced".into(), kind.namespaced.into());
-
-    if (&sub.group, &sub.version) != (&kind.group, &kind.version) {
-        resource.insert("group".into(), sub.group.as_str().into());
-        resource.insert("version".into(), sub.version.as_str().into());
-    }
-    resource.insert("kind".into(), sub.kind.as_str().into());
-    resource.insert("verbs".into(), json!(sub.verbs));
-    Value::Object(resource)
 }
 
 /// Aggregated discovery of `/api` or `/apis`.
 pub(super) fn aggregated(catalog: &Catalog, groups: &[Group<'_>], api_version: &str) -> Value {
-    let version = |group: &str, version: &Version<'_>| {
-        let resources = match version.remote.map(ApiService::published) {
-            None => aggregated_resources(catalog, group, version.name),
-            Some(Some(published)) => match &published.aggregated {
-                Some(resources) => resources.clone(),
-                None => remote_resources(&published.resources, group, version.name),
-            },
-            Some(None) => return json!({"version": version.name, "freshness": "Stale"}),
-        };
-        json!({"version": version.name, "resources": resources, "freshness": "Current"})
-    };
-
-    let item = |group: &Group<'_>| {
-        let metadata = if group.name.is_empty() {
-            json!({})
-        } else {
-            json!({"name": group.name})
-        };
-        let versions: Value = group
-            .versions
-            .iter()
-            .map(|each| version(group.name, each))
-            .collect();
-        json!({"metadata": metadata, "versions": versions})
-    };
-
+    let items: Value = groups
+        .iter()
+        .map(|group| aggregated_group(catalog, group))
+        .collect();
     json!({
-        "kind": "APIGroupDiscoveryList", "apiVersion": format!("apidiscovery.k8s.io/{api_version}"), "metadata": {},
-        "items": groups.iter().map(item).collect::<Value>(),
+        "kind": "APIGroupDiscoveryList",
+        "apiVersion": format!("apidiscovery.k8s.io/{api_version}"),
+        "metadata": {},
+        "items": items,
     })
 }
 
-fn aggregated_resources(catalog: &Catalog, group: &str, version: &str) -> Vec<Value> {
-    let mut resources = Vec::new();
-    for kind in catalog
-        .kinds()
+fn aggregated_group(catalog: &Catalog, group: &Group<'_>) -> Value {
+    let metadata = if group.name.is_empty() {
+        json!({})
+    } else {
+        json!({"name": group.name})
+    };
+    let versions: Value = group
+        .versions
         .iter()
-        .filter(|k| k.group == group && k.version == version)
-    {
-        // Built-in kinds leave out their own group and version.
-        let kind_of = |group: &str, version: &str, name: &str| {
-            let is_implied =
-                kind.strategy.custom().is_none() && kind.group == group && kind.version == version;
-            if is_implied {
-                response_kind("", "", name)
-            } else {
-                response_kind(group, version, name)
-            }
-        };
-
-        let mut resource = json!({
-            "resource": &kind.resource,
-            "responseKind": kind_of(&kind.group, &kind.version, &kind.kind),
-            "scope": if kind.namespaced { "Namespaced" } else { "Cluster" },
-            "singularResource": &kind.singular,
-            "verbs": kind.verbs,
-        });
-        names(&mut resource, kind);
-
-        if !kind.subresources.is_empty() {
-            let subresources: Vec<Value> = kind
-                .subresources
-                .iter()
-                .map(|sub| {
-                    json!({
-                        "subresource": &sub.name,
-                        "responseKind": kind_of(&sub.group, &sub.version, &sub.kind),
-                        "verbs": sub.verbs,
-                    })
-                })
-                .collect();
-            resource["subresources"] = Value::Array(subresources);
-        }
-        resources.push(resource);
-    }
-    resources
+        .map(|version| aggregated_version(catalog, group.name, version))
+        .collect();
+    json!({"metadata": metadata, "versions": versions})
 }
 
-fn response_kind(group: &str, version: &str, kind: &str) -> Value {
-    json!({"group": group, "version": version, "kind": kind})
+fn aggregated_version(catalog: &Catalog, group: &str, version: &Version<'_>) -> Value {
+    let resources = match version.remote.map(ApiService::published) {
+        None => catalog
+            .kinds()
+            .iter()
+            .filter(|kind| kind.group == group && kind.version == version.name)
+            .map(|kind| json!(aggregated_resource(kind)))
+            .collect(),
+        Some(Some(published)) => match &published.aggregated {
+            Some(resources) => resources.clone(),
+            None => remote_resources(&published.resources, group, version.name),
+        },
+        Some(None) => return json!({"version": version.name, "freshness": "Stale"}),
+    };
+    json!({"version": version.name, "resources": resources, "freshness": "Current"})
+}
+
+fn aggregated_resource(kind: &Kind) -> Resource {
+    // Built-in kinds leave out their own group and version.
+    let kind_of = |group: &str, version: &str, name: &str| {
+        let is_implied =
+            kind.strategy.custom().is_none() && kind.group == group && kind.version == version;
+        if is_implied {
+            response_kind("", "", name)
+        } else {
+            response_kind(group, version, name)
+        }
+    };
+    let subresources = kind.subresources.iter().map(|sub| resources::Subresource {
+        subresource: sub.name.clone(),
+        response_kind: kind_of(&sub.group, &sub.version, &sub.kind),
+        verbs: Some(sub.verbs.clone()),
+    });
+
+    Resource {
+        resource: kind.resource.clone(),
+        response_kind: kind_of(&kind.group, &kind.version, &kind.kind),
+        scope: scope(kind.namespaced).to_owned(),
+        singular_resource: kind.singular.clone(),
+        verbs: Some(kind.verbs.clone()),
+        short_names: kind.short_names.clone(),
+        categories: kind.categories.clone(),
+        subresources: subresources.collect(),
+    }
+}
+
+fn scope(is_namespaced: bool) -> &'static str {
+    if is_namespaced {
+        "Namespaced"
+    } else {
+        "Cluster"
+    }
+}
+
+fn response_kind(group: &str, version: &str, kind: &str) -> ResponseKind {
+    ResponseKind {
+        group: group.to_owned(),
+        version: version.to_owned(),
+        kind: kind.to_owned(),
+    }
 }
 
 /// Converts another server's `APIResourceList`. Values of the wrong type are dropped, or they would
@@ -333,7 +391,7 @@ fn remote_resources(list: &Value, group: &str, version: &str) -> Vec<Value> {
         json!({
             "resource": text(resource, "/name"),
             "responseKind": kind_of(resource),
-            "scope": if flag(resource, "/namespaced") { "Namespaced" } else { "Cluster" },
+            "scope": scope(flag(resource, "/namespaced")),
             "singularResource": text(resource, "/singularName"),
             "verbs": strings(resource, "/verbs"),
             "shortNames": strings(resource, "/shortNames"),

@@ -92,7 +92,7 @@ impl History {
         for change in &mut changes {
             change.write.provenance = Default::default();
             mask(
-                change.subject.resource == "secrets",
+                change.subject.is_secret(),
                 &mut change.write.before,
                 &mut change.write.after,
             );
@@ -135,12 +135,7 @@ impl History {
             namespace,
             name,
         } = subject;
-        // As in the API, a request for a Namespace is authorized within that namespace.
-        let scope = if resource == "namespaces" {
-            name
-        } else {
-            namespace
-        };
+        let scope = subject.scope();
 
         self.gate
             .authorize(user, &access("get", resource, scope, name))
@@ -178,14 +173,9 @@ impl History {
         since_us: u64,
     ) -> Result<(Vec<Listed>, Vec<Listed>), ApiError> {
         let matches = |subject: &Subject| {
-            let scope = if subject.resource == "namespaces" {
-                &subject.name
-            } else {
-                &subject.namespace
-            };
             [
-                (&filter.resource, &subject.resource),
-                (&filter.namespace, scope),
+                (&filter.resource, subject.resource.as_str()),
+                (&filter.namespace, subject.scope()),
                 (&filter.name, &subject.name),
             ]
             .iter()

@@ -17,6 +17,7 @@ use http::{Request, Response, StatusCode};
 use kontiki_auth::authorization::Attributes;
 use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::meta_v1;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -131,7 +132,7 @@ impl<'a> Undoing<'a> {
             // The object must not be ahead of the changes.
             if list().await?.last().map(|listed| listed.version) == Some(last.version) {
                 let prepared = self.prepare(&changes, Some(&kind), live, goal, &[]).await?;
-                return prepared.map_err(|why| refusal(subject, &why));
+                return prepared.map_err(|why| refusal(subject, &why.to_string()));
             }
         }
         Err(refusal(subject, "it has changed meanwhile; try again"))
@@ -188,9 +189,10 @@ async fn without_values(refusal: Response<Body>, versions: &[Value]) -> Response
     let status: Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
 
     let versions: Vec<&Value> = versions.iter().collect();
-    let message = secrets::redacted(status["message"].as_str().unwrap_or_default(), &versions);
+    let status = meta_v1::Status::of(&status);
+    let message = secrets::redacted(status.message(), &versions);
     let mut shown = ApiError::new(code.as_u16(), "", message).to_status();
-    shown["reason"] = status["reason"].as_str().unwrap_or_default().into();
+    shown["reason"] = status.reason().into();
     respond::json(code, &shown)
 }
 

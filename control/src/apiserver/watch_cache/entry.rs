@@ -36,18 +36,19 @@ impl Entry {
         let revision = stored.mod_revision;
         let read = || {
             if !object.is_object() {
-                return Err("it is not a JSON object".to_owned());
+                return Err(Defect::NotAnObject);
             }
             let object = complete(kind, object, revision);
             check_served(kind, stored, &object).map(|()| Self::new(kind, &object, revision))
         };
 
-        let entry = contained(read).unwrap_or_else(|| Err("reading it has panicked".to_owned()));
+        let entry = contained(read).unwrap_or(Err(Defect::Panicked));
         let key = || String::from_utf8_lossy(&stored.key);
         entry
-            .inspect_err(
-                |why| tracing::error!(key = ?key(), why, "lists and watches omit a stored object"),
-            )
+            .inspect_err(|defect| {
+                let why = defect.to_string();
+                tracing::error!(key = ?key(), why, "lists and watches omit a stored object");
+            })
             .ok()
     }
 
@@ -165,15 +166,29 @@ struct Versioned<'a> {
     version: &'a RawValue,
 }
 
-/// Checks that clients can decode an object in its served form, and will find it again under its
-/// name.
-pub(crate) fn check_served(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), String> {
-    check_identity(kind, stored, object)?;
-    check_types(kind.type_ref(), object)
-        .map_err(|path| format!("{path} has a wrong type or format"))
+/// Why clients could not use a stored object.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Defect {
+    #[error("it is not a JSON object")]
+    NotAnObject,
+    #[error("its name does not match its key")]
+    OtherName,
+    #[error("it is of another kind")]
+    OtherKind,
+    #[error("{path} has a wrong type or format")]
+    WrongType { path: String },
+    #[error("reading it has panicked")]
+    Panicked,
 }
 
-fn check_identity(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), String> {
+/// Checks that clients can decode an object in its served form, and will find it again under its
+/// name.
+pub(crate) fn check_served(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), Defect> {
+    check_identity(kind, stored, object)?;
+    check_types(kind.type_ref(), object).map_err(|path| Defect::WrongType { path })
+}
+
+fn check_identity(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), Defect> {
     let namespace = typed::metadata(object).namespace();
     let name = typed::metadata(object).name();
     let key = if kind.namespaced {
@@ -182,7 +197,7 @@ fn check_identity(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), St
         format!("/{name}")
     };
     if name.is_empty() || !stored.key.ends_with(key.as_bytes()) {
-        return Err("its name does not match its key".to_owned());
+        return Err(Defect::OtherName);
     }
 
     let is = |field: &str, wanted: &str| object[field] == wanted;
@@ -190,7 +205,7 @@ fn check_identity(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), St
     if kind.strategy.custom().is_none()
         && !(is("kind", &kind.kind) && is("apiVersion", &kind.api_version()))
     {
-        return Err("it is of another kind".to_owned());
+        return Err(Defect::OtherKind);
     }
     Ok(())
 }

@@ -44,6 +44,7 @@ fn open(keys: &Keys, path: &'static str, value: &[u8]) -> Result<Bytes, String> 
             mod_revision: 1,
         },
     )
+    .map_err(|why| why.to_string())
 }
 
 fn seal(keys: &Keys, plain: &[u8]) -> Bytes {

@@ -37,39 +37,64 @@ enum Round {
     Check,
 }
 
+#[derive(Clone, Copy)]
+enum State {
+    /// All members reach each other, so heartbeats are rare.
+    Calm,
+    /// A member is unreachable or a server has none, or that was so `calm_rounds` ago.
+    Alert { round: Round, calm_rounds: u128 },
+}
+
+impl State {
+    /// The others get one round to notice the trouble, and to send their heartbeats.
+    const ALERTED: Self = Self::Alert {
+        round: Round::Heartbeat,
+        calm_rounds: 0,
+    };
+
+    fn after_calm_rounds(calm_rounds: u128) -> Self {
+        if calm_rounds < CALM_ROUNDS {
+            Self::Alert {
+                round: Round::Check,
+                calm_rounds,
+            }
+        } else {
+            Self::Calm
+        }
+    }
+}
+
 impl Registration {
     /// Never returns.
     pub(super) async fn remove_dead_servers(&self) {
         let members = self.connected_members.clone();
         let mut members = members.unwrap_or_else(|| watch::channel(None).1);
         let mut known = Vec::new();
+        let mut state = State::Calm;
         loop {
-            while is_calm(&mut members, &known) {
-                tokio::select! {
-                    Ok(()) = members.changed() => {}
-                    () = polling::tick(RENEW_INTERVAL) => self.round(&mut known, Round::Heartbeat).await,
+            state = match state {
+                State::Calm if !is_calm(&mut members, &known) => State::ALERTED,
+                State::Calm => {
+                    tokio::select! {
+                        Ok(()) = members.changed() => {}
+                        () = polling::tick(RENEW_INTERVAL) => self.round(&mut known, Round::Heartbeat).await,
+                    }
+                    State::Calm
                 }
-            }
+                State::Alert { round, calm_rounds } => {
+                    tokio::join!(
+                        self.round(&mut known, round),
+                        sleep(SERVER_HEARTBEAT_INTERVAL)
+                    );
+                    let was_calm = is_calm(&mut members, &known);
 
-            // The others get one round to notice the trouble, and to send their heartbeats.
-            let mut round = Round::Heartbeat;
-            let mut calm_rounds = 0;
-            while calm_rounds < CALM_ROUNDS {
-                tokio::join!(
-                    self.round(&mut known, round),
-                    sleep(SERVER_HEARTBEAT_INTERVAL)
-                );
-                round = Round::Check;
-
-                if is_calm(&mut members, &known) {
-                    calm_rounds += 1;
-                } else {
-                    calm_rounds = 0;
+                    // A server that is alone has nobody to check.
+                    if known == [self.address] {
+                        sleep(RENEW_INTERVAL).await;
+                    }
+                    State::after_calm_rounds(if was_calm { calm_rounds + 1 } else { 0 })
                 }
-                if known == [self.address] {
-                    sleep(RENEW_INTERVAL).await;
-                }
-            }
+            };
         }
     }
 

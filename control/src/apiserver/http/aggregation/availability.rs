@@ -26,9 +26,31 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Aggregator, ApiService, ApiServices, Published, name_user, resources};
 use crate::apiserver::api::{ObjectKey, WriteOptions};
+use crate::apiserver::http::backends::outgoing::OutgoingError;
 use crate::apiserver::http::backends::services::SERVICE_NAME_LABEL;
 use crate::apiserver::watch_cache::{Entry, Watcher};
 use crate::limits;
+
+/// Why the server of an APIService is not available.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CheckError {
+    #[error(transparent)]
+    InvalidRequest(#[from] http::Error),
+    #[error("{}", .0.message)]
+    InvalidUser(ApiError),
+    #[error(transparent)]
+    Unreachable(#[from] OutgoingError),
+    #[error("timed out")]
+    Timeout,
+    #[error("bad status from {path}: {status}")]
+    BadStatus { path: String, status: StatusCode },
+    #[error("{0}")]
+    Body(axum::BoxError),
+    #[error("the response from /{path} is not JSON")]
+    NotJson { path: String },
+    #[error("the check has panicked")]
+    Panicked,
+}
 
 fn api_service_kind() -> &'static Arc<Kind> {
     kind("apiregistration.k8s.io", "apiservices")
@@ -107,8 +129,8 @@ impl Aggregator {
             let mut endpoints =
                 self.watch_endpoints(v1::APIServiceSpec::of(&service.spec).service());
             let checked = contained_async(self.fetch_published(&service)).await;
-            let checked = checked.unwrap_or_else(|| Err("the check has panicked".to_owned()));
-            let failure = checked.as_ref().err().cloned();
+            let checked = checked.unwrap_or(Err(CheckError::Panicked));
+            let failure = checked.as_ref().err().map(CheckError::to_string);
 
             // Before the status, so that a client who sees `Available` also finds the resources.
             if let Some(known) = self.api_services.write().get_mut(&name)
@@ -157,13 +179,13 @@ impl Aggregator {
         .0
     }
 
-    async fn fetch_published(&self, service: &ApiService) -> Result<Published, String> {
+    async fn fetch_published(&self, service: &ApiService) -> Result<Published, CheckError> {
         let path = format!("apis/{}/{}", service.group(), service.version());
         let list = self.fetch(service, &format!("/{path}")).await?;
         let groups = self.fetch(service, "/apis").await.unwrap_or_default();
         let aggregated = resources::of(&groups, service.group(), service.version());
         if list.is_null() && aggregated.is_none() {
-            return Err(format!("the response from /{path} is not JSON"));
+            return Err(CheckError::NotJson { path });
         }
 
         // A server without OpenAPI is available all the same.
@@ -183,33 +205,34 @@ impl Aggregator {
     }
 
     /// `null` if the body is not JSON.
-    async fn fetch(&self, service: &ApiService, path: &str) -> Result<Value, String> {
+    async fn fetch(&self, service: &ApiService, path: &str) -> Result<Value, CheckError> {
         let mut request = Request::get(path)
             .header(ACCEPT, resources::ACCEPT)
-            .body(Body::empty())
-            .map_err(|error| error.to_string())?;
+            .body(Body::empty())?;
         let own = User::new(APISERVER, vec![MASTERS.to_owned()]);
-        name_user(request.headers_mut(), &own).map_err(|error| error.message)?;
+        name_user(request.headers_mut(), &own).map_err(CheckError::InvalidUser)?;
 
         let fetching = async {
-            let destination = service.destination().map_err(|error| error.to_string())?;
-            let response = self.backends.send_out(&destination, request).await;
-            let response = response.map_err(|error| error.to_string())?;
+            let destination = service.destination()?;
+            let response = self.backends.send_out(&destination, request).await?;
             if response.status() != StatusCode::OK {
-                return Err(format!("bad status from {path}: {}", response.status()));
+                return Err(CheckError::BadStatus {
+                    path: path.to_owned(),
+                    status: response.status(),
+                });
             }
 
             let limited = Limited::new(response.into_body(), limits::REQUEST_BODY_SIZE_MAX);
             let bytes = limited
                 .collect()
                 .await
-                .map_err(|error| error.to_string())?
+                .map_err(CheckError::Body)?
                 .to_bytes();
             Ok(serde_json::from_slice(&bytes).unwrap_or_default())
         };
 
         let fetched = tokio::time::timeout(limits::AGGREGATED_DISCOVERY_TIMEOUT, fetching).await;
-        fetched.unwrap_or_else(|_| Err("timed out".to_owned()))
+        fetched.unwrap_or(Err(CheckError::Timeout))
     }
 
     async fn report_availability(&self, name: &str, failure: Option<&str>) -> Result<(), ApiError> {

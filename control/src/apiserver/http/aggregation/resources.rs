@@ -26,37 +26,38 @@ pub(super) fn of(list: &Value, group: &str, version: &str) -> Option<Vec<Value>>
     items(version, "/resources").iter().map(checked).collect()
 }
 
+/// An `APIResourceDiscovery`. This server describes its own kinds with it too.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Resource {
-    resource: String,
-    response_kind: ResponseKind,
-    scope: String,
-    singular_resource: String,
-    verbs: Option<Vec<String>>,
+pub(crate) struct Resource {
+    pub resource: String,
+    pub response_kind: ResponseKind,
+    pub scope: String,
+    pub singular_resource: String,
+    pub verbs: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    short_names: Vec<String>,
+    pub short_names: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    categories: Vec<String>,
+    pub categories: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    subresources: Vec<Subresource>,
+    pub subresources: Vec<Subresource>,
 }
 
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Subresource {
-    subresource: String,
-    response_kind: ResponseKind,
-    verbs: Option<Vec<String>>,
+pub(crate) struct Subresource {
+    pub subresource: String,
+    pub response_kind: ResponseKind,
+    pub verbs: Option<Vec<String>>,
 }
 
 /// Never left out, because older clients crash without it.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
-struct ResponseKind {
-    group: String,
-    version: String,
-    kind: String,
+pub(crate) struct ResponseKind {
+    pub group: String,
+    pub version: String,
+    pub kind: String,
 }
 
 #[cfg(test)]

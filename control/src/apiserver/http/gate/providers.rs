@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::Gate;
+use crate::apiserver::http::backends::outgoing::OutgoingError;
 use crate::{clock, limits};
 
 #[derive(Debug)]
@@ -22,6 +23,19 @@ pub(crate) struct KnownProvider {
     /// When the keys were last requested. Its lock makes sure that only one request does so at a
     /// time.
     requested: tokio::sync::Mutex<Option<Instant>>,
+}
+
+/// Why a provider's keys cannot be fetched.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error("{url}: {error}")]
+    Request { url: String, error: OutgoingError },
+    #[error("no answer in time")]
+    Timeout,
+    #[error("the provider calls itself {0}")]
+    OtherIssuer(Value),
+    #[error("the provider names no jwks_uri")]
+    NoKeys,
 }
 
 impl KnownProvider {
@@ -102,7 +116,7 @@ impl Gate {
         // Also after a failure, so that invalid tokens cannot flood the provider with requests.
         *requested = Some(Instant::now());
 
-        match fetched.unwrap_or_else(|_| Err("no answer in time".to_owned())) {
+        match fetched.unwrap_or(Err(FetchError::Timeout)) {
             Ok(keys) => {
                 if keys.verify(token).is_none() {
                     let issuer = &known.provider.issuer.url;
@@ -116,13 +130,13 @@ impl Gate {
             }
             Err(error) => tracing::warn!(
                 issuer = known.provider.issuer.url,
-                error,
+                error = error.to_string(),
                 "cannot get the provider's keys"
             ),
         }
     }
 
-    async fn fetch_keys(&self, issuer: &Issuer) -> Result<Keys, String> {
+    async fn fetch_keys(&self, issuer: &Issuer) -> Result<Keys, FetchError> {
         let get = |url: String| async move {
             let answer = self
                 .backends
@@ -132,7 +146,7 @@ impl Gate {
                     limits::PROVIDER_ANSWER_SIZE_MAX,
                 )
                 .await;
-            answer.map_err(|error| format!("{url}: {error}"))
+            answer.map_err(|error| FetchError::Request { url, error })
         };
 
         let well_known = || {
@@ -143,16 +157,14 @@ impl Gate {
         };
         let configuration = get(issuer.discovery_url.clone().unwrap_or_else(well_known)).await?;
         // OpenID Connect Discovery 1.0, section 4.3: the issuers must be identical.
-        if configuration["issuer"] != *issuer.url {
-            return Err(format!(
-                "the provider calls itself {}",
-                configuration["issuer"]
-            ));
+        let named = &configuration["issuer"];
+        if *named != *issuer.url {
+            return Err(FetchError::OtherIssuer(named.clone()));
         }
 
         let keys = configuration["jwks_uri"]
             .as_str()
-            .ok_or("the provider names no jwks_uri")?;
+            .ok_or(FetchError::NoKeys)?;
         Ok(Keys::new(&get(keys.to_owned()).await?))
     }
 }

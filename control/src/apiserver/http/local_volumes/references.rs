@@ -100,7 +100,9 @@ impl HttpServer {
                     .inner
                     .api
                     .cached("nodes", "", host)
-                    .is_some_and(|other| other["metadata"]["labels"][HOSTNAME] == host)
+                    .is_some_and(|other| {
+                        core_v1::Node::of(&other).metadata().labels().get(HOSTNAME) == Some(host)
+                    })
         };
         let is_tied = volume
             .spec

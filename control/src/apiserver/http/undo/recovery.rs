@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::super::history::{access, newest};
 use super::super::{HandlerResult, respond};
-use super::writes::{Goal, Prepared};
+use super::writes::{Goal, Obstacle, Prepared};
 use super::{Undoing, decode};
 use crate::history::mistake::{Histories, Selected, is_container, may_matter, select};
 use crate::history::restore::{deletion_start, standing};
@@ -56,7 +56,10 @@ impl Undoing<'_> {
                 !matches!(&mistake, Mistake::Deletion(named) if named == subject);
             let earlier: Vec<_> = recovery.steps.iter().map(|(_, undo)| undo).collect();
             let previewed = match versions {
-                Ok(versions) => self.preview(history, versions, &earlier).await?,
+                Ok(versions) => self
+                    .preview(history, versions, &earlier)
+                    .await?
+                    .map_err(|why| why.to_string()),
                 Err(why) => Err(why.to_owned()),
             };
 
@@ -118,11 +121,7 @@ impl Undoing<'_> {
         let start = &changes[deletion_start(&changes, last)];
         subject.clone_from(&start.subject);
         Ok(Some(Range {
-            namespace: if subject.resource == "namespaces" {
-                subject.name.clone()
-            } else {
-                subject.namespace.clone()
-            },
+            namespace: subject.scope().to_owned(),
             // Not its time: the clock of the server that wrote the consequences may be behind.
             since_us: 0,
             first_version: start.version,
@@ -173,7 +172,7 @@ impl Undoing<'_> {
         history: &[Change],
         versions: Vec<i64>,
         earlier: &[&Undo],
-    ) -> Result<Result<(Step, Undo), String>, ApiError> {
+    ) -> Result<Result<(Step, Undo), Obstacle>, ApiError> {
         let inner = &self.server.inner;
         let Change { subject, write, .. } = history.last().expect("a history has a change");
         let (kind, live) = inner.api.present(subject, write).await?.unzip();
@@ -184,18 +183,14 @@ impl Undoing<'_> {
             namespace,
             name,
         } = subject;
-        let scope = if resource == "namespaces" {
-            name
-        } else {
-            namespace
-        };
+        let scope = subject.scope();
         let writing = match live {
             Some(_) => access("update", resource, scope, name),
             None => access("create", resource, namespace, ""),
         };
         for right in [access("get", resource, scope, name), writing] {
             match inner.gate.authorize(self.user, &right).await {
-                Err(denial) if denial.code == 403 => return Ok(Err(denial.message)),
+                Err(denial) if denial.code == 403 => return Ok(Err(Obstacle::Forbidden(denial))),
                 decided => decided?,
             }
         }
@@ -208,9 +203,7 @@ impl Undoing<'_> {
             })
         };
         if kind.is_none() && !is_coming(resource) {
-            return Ok(Err(
-                "its kind is not served; undo its definition's deletion first".to_owned(),
-            ));
+            return Ok(Err(Obstacle::NotServed));
         }
 
         let goal = Goal::Without(&versions);
@@ -223,7 +216,7 @@ impl Undoing<'_> {
         if !is_coming(namespace)
             && let Some(refusal) = self.write(&prepared, true).await?
         {
-            let why = message(refusal, resource == "secrets").await;
+            let why = message(refusal, subject.is_secret()).await;
             prepared
                 .undo
                 .caveats

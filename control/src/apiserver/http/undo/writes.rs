@@ -22,7 +22,7 @@ use crate::apiserver::api::{ObjectKey, core_kind};
 use crate::history::delta::{essence, mask};
 use crate::history::identity::{self, Surroundings, Volume};
 use crate::history::mistake::is_container;
-use crate::history::restore::{self, Past};
+use crate::history::restore::{self, Past, RestoreError};
 use crate::history::{Change, Point, Restoration, Subject, Undo};
 use crate::plan::helm::ReleaseName;
 
@@ -34,6 +34,30 @@ pub(super) enum Goal<'a> {
     Point(Point),
     /// These versions.
     Without(&'a [i64]),
+}
+
+/// Why an object cannot be restored. The undo of several objects leaves it out, and goes on.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Obstacle {
+    #[error(transparent)]
+    History(RestoreError),
+    #[error("{}", .0.message)]
+    Forbidden(ApiError),
+    #[error("its kind is not served; undo its definition's deletion first")]
+    NotServed,
+    #[error("it is still being deleted; try again once it is gone")]
+    Terminating,
+    #[error("it comes back with the undo of its claim")]
+    FollowsClaim,
+    #[error(
+        "its data is kept, but another claim has its name now. Stop what creates that one, \
+         delete it, and run `kontiki undo -n {namespace} pvc/{name} --before {version}`"
+    )]
+    ClaimReplaced {
+        namespace: String,
+        name: String,
+        version: i64,
+    },
 }
 
 pub(super) struct Prepared {
@@ -85,7 +109,7 @@ impl Undoing<'_> {
         live: Option<Value>,
         goal: Goal<'_>,
         earlier: &[&Undo],
-    ) -> Result<Result<Prepared, String>, ApiError> {
+    ) -> Result<Result<Prepared, Obstacle>, ApiError> {
         let Change {
             subject,
             version,
@@ -96,9 +120,7 @@ impl Undoing<'_> {
             .as_ref()
             .is_some_and(|live| typed::metadata(live).deletion_timestamp().is_some())
         {
-            return Ok(Err(
-                "it is still being deleted; try again once it is gone".to_owned()
-            ));
+            return Ok(Err(Obstacle::Terminating));
         }
 
         let present = live.as_ref().map(essence);
@@ -108,7 +130,7 @@ impl Undoing<'_> {
         };
         let past = match past {
             Ok(past) => past,
-            Err(why) => return Ok(Err(why)),
+            Err(why) => return Ok(Err(Obstacle::History(why))),
         };
 
         let former = with_former_managers(&past, live.as_ref());
@@ -164,7 +186,7 @@ impl Undoing<'_> {
         let mut shown = essence(&restored);
         // Compare before masking hides the values.
         let has_changes = present != shown;
-        let is_secret = subject.resource == "secrets";
+        let is_secret = subject.is_secret();
         mask(is_secret, &mut present, &mut shown);
         if has_changes && let Some(kind) = kind {
             let versions = [&former, &restored];
@@ -209,7 +231,7 @@ impl Undoing<'_> {
         subject: &Subject,
         past: &Past<'_>,
         exists: bool,
-    ) -> Result<Result<Option<KeptVolume>, String>, ApiError> {
+    ) -> Result<Result<Option<KeptVolume>, Obstacle>, ApiError> {
         let Some(deletion) = past.deletion() else {
             return Ok(Ok(None));
         };
@@ -218,7 +240,7 @@ impl Undoing<'_> {
             let volume = local_volumes::typed(past.object.clone())?;
             let policy = text(&past.object, "/spec/persistentVolumeReclaimPolicy");
             if policy == "Delete" && self.find_data(&volume).await?.is_some() {
-                return Ok(Err("it comes back with the undo of its claim".to_owned()));
+                return Ok(Err(Obstacle::FollowsClaim));
             }
         }
         if subject.resource != CLAIMS {
@@ -226,16 +248,15 @@ impl Undoing<'_> {
         }
 
         let name = text(&deletion.before, "/spec/volumeName");
-        Ok(
-            match self.kept_volume(name, &deletion.provenance.uid).await? {
-                Some(_) if exists => Err(format!(
-                    "its data is kept, but another claim has its name now. Stop what creates that one, \
-                 delete it, and run `kontiki undo -n {} pvc/{} --before {}`",
-                    subject.namespace, subject.name, past.undone[0].version,
-                )),
-                kept => Ok(kept),
-            },
-        )
+        let kept = self.kept_volume(name, &deletion.provenance.uid).await?;
+        if kept.is_some() && exists {
+            return Ok(Err(Obstacle::ClaimReplaced {
+                namespace: subject.namespace.clone(),
+                name: subject.name.clone(),
+                version: past.undone[0].version,
+            }));
+        }
+        Ok(Ok(kept))
     }
 
     /// Also returns the write that frees a claim's volume for it.
