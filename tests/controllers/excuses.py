@@ -159,8 +159,27 @@ def equal_replica_sets(step: Step) -> list[Difference]:
     return list(filter(covers, step.found()))
 
 
+def reversed_scaling(step: Step) -> list[Difference]:
+    """An old ReplicaSet has grown and shrunk. It has kept its unready pod, or its new one if that was ready in time."""
+    sets = [title for title, facts in of_kind(step.before, "ReplicaSet") if facts.get("desired")]
+    if not step.said()[-1].startswith("set {'replicas'") or len(sets) < 2:
+        return []
+
+    pods = of_kind(step.before, "Pod")
+    mixed = {title for title, _ in unready(pods)} & {pod[0] for pod in pods if not unready([pod])}
+    raced = [it for it in step.found() if it.title in mixed and it.fact in ["Ready", "new", "node"]]
+
+    # The new pod is the ready one.
+    turned = [it.ours == "True" for it in raced if it.fact == "Ready"]
+    if len(turned) != 1 or turned != [bool(it.ours) for it in raced if it.fact == "new"]:
+        return []
+    sizes = ["desired", "replicas"]
+    return [it for it in step.found() if it in raced or (counts_pods(it, step) and it.fact not in sizes)]
+
+
 EXCUSES: dict[str, Callable[[Step], list[Difference]]] = {
     "open: the order in which a DaemonSet updates nodes": order_of_nodes,
+    "open: which pod a ReplicaSet loses that has just grown": reversed_scaling,
     "1.38: an unready pod below the partition does not stop a parallel update": unready_below_partition,
     "deliberate: Kubernetes has cleared blockOwnerDeletion, although there is no cycle": supposed_cycle,
     "deliberate: in Kubernetes, a Job's failed pod holds up the deletion of its namespace": held_failure,

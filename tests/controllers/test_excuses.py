@@ -90,6 +90,15 @@ class Excuses(unittest.TestCase):
         case = step("Deployment", ["roll back", "set {'replicas': 2}"], state(1, 2), state(2, 1), state(1, 1))
         self.check("equal_replica_sets", case, {"Pod of 2": None}, state(3, 1), state(3, 0) | {"Pod of 2": None})
 
+    def test_a_set_that_has_grown_and_shrunk_may_keep_either_pod(self):
+        def state(second):
+            sets = {"ReplicaSet of 1": {"desired": 2}, "ReplicaSet of 2": {"desired": 1}}
+            return sets | {"Pod of 1": READY, "Pod of 1+": second}
+
+        kept = state({"Ready": "False"})
+        case = step("Deployment", ["set {'replicas': 3}"], state(READY | {"new": True}), kept, kept)
+        self.check("reversed_scaling", case, {"Pod of 1+": None}, {"Pod of 1": {"Ready": "False"}}, state(READY))
+
     def test_an_excuse_must_stay_rare(self):
         self.assertEqual(frequent_excuses([AGREE] * 485 + ["tie"] * 15), [])
         self.assertEqual(frequent_excuses([AGREE] * 484 + ["tie"] * 16), ["over 3% by tie"])
