@@ -260,7 +260,7 @@ async fn reads_wait_for_a_future_version_and_refuse_a_forgotten_one() {
         "{event}"
     );
 
-    assert_eq!(get("/a?resourceVersion=x".to_owned()).await.0, 500);
+    assert_eq!(get("/a?resourceVersion=x".to_owned()).await.0, 422);
     assert_eq!(get(format!("/a?resourceVersion={first}")).await.0, 200);
     let future = get(format!("/a?resourceVersion={}", first + 1_000_000));
     assert!(
