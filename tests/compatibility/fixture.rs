@@ -1,10 +1,13 @@
 //! Unpacks an archive that `record.sh` wrote, and compares today's answers with the recorded ones.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Mutex;
 use std::time::Duration;
 
+use kontiki_connections::ports::claim;
 use kontiki_data_dir::format::NEWEST;
 use kontiki_node_agent::runtime::unshare_mounts_of_thread;
 use rustix::process::Signal;
@@ -106,9 +109,16 @@ impl Fixture {
         }
     }
 
-    /// As in `record.sh`.
+    /// As in `record.sh`. Other tests draw their free ports from the same range, so this waits for
+    /// one that holds the port, and keeps later ones off it.
     pub fn port(&self, number: u16) -> u16 {
-        20000 + 100 * self.format + number
+        static CLAIMED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+
+        let port = 20000 + 100 * self.format + number;
+        if CLAIMED.lock().unwrap().insert(port) {
+            poll(TIMEOUT, || claim(port).ok());
+        }
+        port
     }
 
     pub fn url(&self, number: u16) -> String {

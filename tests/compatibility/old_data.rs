@@ -139,7 +139,9 @@ fn a_development_cluster_starts_again() {
     for recording in Recording::with("dev") {
         let (mut fixture, format) = (Fixture::unpack(&recording, "dev"), recording.format);
         fs::remove_file("/srv/dev/admin.kubeconfig").unwrap();
-        let (client, api) = (fixture.port(30), fixture.port(40));
+        // The flags name the first server's ports, and those of the other two follow.
+        let [client, ..] = [30, 31, 32, 33, 34, 35].map(|number| fixture.port(number));
+        let [api, ..] = [40, 41, 42].map(|number| fixture.port(number));
         fixture.start(&format!(
             "dev --data-dir /srv/dev --agents 1 --client-port {client} --api-port {api}"
         ));

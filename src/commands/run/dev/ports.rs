@@ -45,6 +45,12 @@ pub struct IngressPorts {
 impl Ports {
     /// `is_for_people` prefers the usual ports for what a browser opens.
     pub fn choose(shape: &Shape, kept: Option<&Self>, is_for_people: bool) -> Result<Self> {
+        // Nothing listens on these yet, so they would be taken for free ports below. If one is in
+        // use, its server says so.
+        for port in named_by_flags(shape) {
+            let _ = claim(port);
+        }
+
         let server = |index: u16| {
             let kept = kept.and_then(|kept| kept.servers.get(usize::from(index)));
             anyhow::Ok(ServerPorts {
@@ -95,6 +101,16 @@ impl Ports {
     }
 }
 
+fn named_by_flags(shape: &Shape) -> impl Iterator<Item = u16> {
+    let row = |first: Option<u16>, count: u16| {
+        let first = first.filter(|first| *first != 0);
+        (0..count).filter_map(move |offset| first?.checked_add(offset))
+    };
+
+    let servers = shape.server_count();
+    row(shape.client_port, 2 * servers).chain(row(shape.api_port, servers))
+}
+
 /// The port at `offset` from the first one that a flag names.
 fn nth(first: Option<u16>, offset: u16, kept: Option<u16>) -> Result<u16> {
     match first {
@@ -126,5 +142,37 @@ impl IngressPorts {
             443 => "https://127.0.0.1".to_owned(),
             port => format!("https://127.0.0.1:{port}"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, TcpListener};
+
+    use super::*;
+
+    #[test]
+    fn a_port_that_a_flag_names_is_not_given_out_again() {
+        let one_server = Shape {
+            servers: Some(1),
+            ..Shape::default()
+        };
+        // Unlike a reserved port, this one is free again at once.
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        drop(listener);
+
+        let kept = Ports {
+            proxy: port,
+            ..Ports::choose(&one_server, None, false).unwrap()
+        };
+        let flagged = Shape {
+            api_port: Some(port),
+            ..one_server
+        };
+        let ports = Ports::choose(&flagged, Some(&kept), false).unwrap();
+
+        assert_eq!(ports.servers[0].api, port);
+        assert_ne!(ports.proxy, port);
     }
 }
