@@ -9,18 +9,52 @@ use http::Uri;
 use kontiki_admin::history::UNDO_PATH;
 use kontiki_admin::{api, undo};
 use kontiki_control::history::{Point, Step};
+use serde::Deserialize;
 
 use super::actions::{self, Action, Draft};
-use super::pages::{self, Page, Parameters, edit, history, respond};
+use super::pages::history::HistoryQuery;
+use super::pages::{self, ObjectQuery, Page, edit, history, respond};
+use super::parameters::{from_form, from_query};
 use super::{App, shell};
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ActionQuery {
+    action: String,
+    /// The object that the page has shown, which may have been replaced since.
+    uid: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ScaleForm {
+    replicas: String,
+}
+
+/// The fields of a [`Draft`], and what to do with it.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct EditorForm {
+    shown: String,
+    text: String,
+    uid: String,
+    step: String,
+    planned: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct RecoveryForm {
+    /// The steps that the page has shown, as JSON.
+    steps: String,
+}
+
 pub(super) async fn act(State(app): State<Arc<App>>, uri: Uri, body: Bytes) -> Response {
-    let given = Parameters::of(&uri);
-    let form = Parameters::of_form(&body);
-    let target = given.target();
-    let action = match given.get("action") {
-        "scale" => form
-            .get("replicas")
+    let target = from_query::<ObjectQuery>(&uri).target();
+    let ActionQuery { action, uid } = from_query(&uri);
+    let action = match action.as_str() {
+        "scale" => from_form::<ScaleForm>(&body)
+            .replicas
             .parse()
             .map(Action::Scale)
             .map_err(|_| "the replicas must be a whole number from 0"),
@@ -30,7 +64,7 @@ pub(super) async fn act(State(app): State<Arc<App>>, uri: Uri, body: Bytes) -> R
     };
 
     let done = match action {
-        Ok(action) => actions::act(&app.client, &target, given.get("uid"), action).await,
+        Ok(action) => actions::act(&app.client, &target, &uid, action).await,
         Err(why) => Err(actions::invalid(why)),
     };
     match done {
@@ -40,7 +74,7 @@ pub(super) async fn act(State(app): State<Arc<App>>, uri: Uri, body: Bytes) -> R
 }
 
 pub(super) async fn open_editor(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    let target = Parameters::of(&uri).target();
+    let target = from_query::<ObjectQuery>(&uri).target();
     let page = match target.get(&app.client, "").await {
         Ok(live) => edit::editor(&target, &Draft::of(&live), None),
         Err(why) => Page::refusal("Cannot edit", &why, &target.link()),
@@ -50,20 +84,20 @@ pub(super) async fn open_editor(State(app): State<Arc<App>>, uri: Uri) -> Respon
 
 /// Whatever fails, the answer has the user's text.
 pub(super) async fn submit_editor(State(app): State<Arc<App>>, uri: Uri, body: Bytes) -> Response {
-    let target = Parameters::of(&uri).target();
-    let form = Parameters::of_form(&body);
+    let target = from_query::<ObjectQuery>(&uri).target();
+    let form: EditorForm = from_form(&body);
     let draft = Draft {
-        shown: form.get("shown").to_owned(),
-        text: form.get("text").to_owned(),
-        uid: form.get("uid").to_owned(),
+        shown: form.shown,
+        text: form.text,
+        uid: form.uid,
     };
 
-    let page = match form.get("step") {
+    let page = match form.step.as_str() {
         "plan" => draft
             .plan(&app.client, &target)
             .await
             .map(|(plan, planned)| edit::plan(&target, &draft, &plan, &planned)),
-        "save" => match draft.save(&app.client, &target, form.get("planned")).await {
+        "save" => match draft.save(&app.client, &target, &form.planned).await {
             Ok(()) => return Redirect::to(&target.link()).into_response(),
             Err(why) => Err(why),
         },
@@ -76,7 +110,7 @@ pub(super) async fn submit_editor(State(app): State<Arc<App>>, uri: Uri, body: B
 }
 
 pub(super) async fn preview_undo(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    let mut request = history::undo_request(&Parameters::of(&uri));
+    let mut request = from_query::<HistoryQuery>(&uri).undo_request();
     request.basis = None;
 
     let recovery = match request.point {
@@ -94,7 +128,7 @@ pub(super) async fn preview_undo(State(app): State<Arc<App>>, uri: Uri) -> Respo
 }
 
 pub(super) async fn confirm_undo(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    let request = history::undo_request(&Parameters::of(&uri));
+    let request = from_query::<HistoryQuery>(&uri).undo_request();
     match api::post(&app.client, UNDO_PATH, &request).await {
         Ok(_) if request.basis.is_some() => {
             Redirect::to(&history::link(&request.subject)).into_response()
@@ -107,10 +141,10 @@ pub(super) async fn confirm_undo(State(app): State<Arc<App>>, uri: Uri) -> Respo
     }
 }
 
-/// The form has the steps that its page showed.
 pub(super) async fn recover(State(app): State<Arc<App>>, uri: Uri, body: Bytes) -> Response {
-    let subject = history::undo_request(&Parameters::of(&uri)).subject;
-    let steps: Vec<_> = match serde_json::from_str(Parameters::of_form(&body).get("steps")) {
+    let subject = from_query::<HistoryQuery>(&uri).subject();
+    let form: RecoveryForm = from_form(&body);
+    let steps: Vec<_> = match serde_json::from_str(&form.steps) {
         Ok(steps) => steps,
         Err(why) => {
             return respond(
@@ -138,7 +172,7 @@ pub(super) async fn recover(State(app): State<Arc<App>>, uri: Uri, body: Bytes) 
 }
 
 pub(super) async fn shell_page(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    respond(&app, &pages::shell::page(&Parameters::of(&uri)))
+    respond(&app, &pages::shell::page(&from_query(&uri)))
 }
 
 /// A browser always sends `Origin` with this request, so the gate refuses other sites.
@@ -147,12 +181,6 @@ pub(super) async fn open_shell(
     uri: Uri,
     upgrade: WebSocketUpgrade,
 ) -> Response {
-    let given = Parameters::of(&uri);
-    let container = shell::Container {
-        namespace: given.get("namespace").to_owned(),
-        pod: given.get("pod").to_owned(),
-        uid: given.get("uid").to_owned(),
-        name: given.get("container").to_owned(),
-    };
+    let container = from_query(&uri);
     upgrade.on_upgrade(move |page| shell::serve(app.client.clone(), page, container))
 }

@@ -39,7 +39,13 @@ pub(super) enum Verdict {
 pub(super) struct Gate {
     port: u16,
     token: Mutex<String>,
-    sessions: Mutex<Vec<(String, u32)>>,
+    sessions: Mutex<Vec<Session>>,
+}
+
+struct Session {
+    secret: String,
+    /// The user whose browser has opened the link. The cookie works for no other.
+    uid: u32,
 }
 
 impl Gate {
@@ -78,9 +84,9 @@ impl Gate {
         let mut current = self.token.lock();
         if token.is_some_and(|token| is_same(token, &current)) {
             *current = secret();
-            let session = secret();
-            let cookie = format!("{name}{session}; Path=/; HttpOnly; SameSite=Lax");
-            sessions.insert(0, (session, uid));
+            let secret = secret();
+            let cookie = format!("{name}{secret}; Path=/; HttpOnly; SameSite=Lax");
+            sessions.insert(0, Session { secret, uid });
             sessions.truncate(SESSIONS_MAX);
             return Verdict::Welcome(cookie);
         }
@@ -95,7 +101,7 @@ impl Gate {
         let is_known = offered.any(|offer| {
             sessions
                 .iter()
-                .any(|(session, owner)| is_same(offer, session) && *owner == uid)
+                .any(|session| is_same(offer, &session.secret) && session.uid == uid)
         });
         if is_known {
             Verdict::Admitted

@@ -29,6 +29,7 @@ mod listener;
 mod log;
 mod model;
 mod pages;
+mod parameters;
 mod routes;
 mod shell;
 mod target;

@@ -7,6 +7,7 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::api;
 use kontiki_admin::api::Failure;
 use kube::Client;
+use serde::Deserialize;
 
 use super::colours::{self, Run};
 
@@ -25,6 +26,30 @@ pub(super) struct Source {
     pub is_previous: bool,
     /// The filter is in lower case. Only lines that contain it are shown.
     pub filter: String,
+}
+
+/// A [`Source`] as the parameters of a URL.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct LogQuery {
+    namespace: String,
+    pod: String,
+    pub container: String,
+    pub previous: String,
+    #[serde(rename = "q")]
+    pub filter: String,
+}
+
+impl From<LogQuery> for Source {
+    fn from(query: LogQuery) -> Self {
+        Self {
+            namespace: query.namespace,
+            pod: query.pod,
+            container: query.container,
+            is_previous: !query.previous.is_empty(),
+            filter: query.filter.to_lowercase(),
+        }
+    }
 }
 
 pub(super) enum Entry {

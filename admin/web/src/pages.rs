@@ -23,11 +23,13 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::api::Failure;
 use maud::{DOCTYPE, Markup, html};
 use percent_encoding::percent_decode_str;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use self::parts::{empty, failure};
 use super::feeds::Loaded;
 use super::target::{PODS, Target};
-use super::{App, guard};
+use super::{App, guard, parameters};
 
 /// An entry of the navigation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,64 +82,57 @@ pub(super) struct Page {
     pub is_loading: bool,
 }
 
-pub(super) struct Parameters(Vec<(String, String)>);
+/// The parameters that name an object of any kind.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ObjectQuery {
+    kind: String,
+    namespace: String,
+    name: String,
+}
 
-impl Parameters {
-    pub(super) fn of(uri: &Uri) -> Self {
-        Self::of_form(uri.query().unwrap_or_default().as_bytes())
-    }
-
-    pub(super) fn of_form(body: &[u8]) -> Self {
-        Self(form_urlencoded::parse(body).into_owned().collect())
-    }
-
+impl ObjectQuery {
     pub(super) fn target(&self) -> Target {
         // Any site can make a link, which must not lead to a subresource such as a proxy.
-        let segments: Vec<_> = self.get("kind").split('/').collect();
+        let segments: Vec<_> = self.kind.split('/').collect();
         let is_collection =
             segments.len() <= 3 && !segments.iter().any(|segment| segment.starts_with('.'));
-        let collection = if is_collection { self.get("kind") } else { "" };
-        Target::new(collection, self.get("namespace"), self.get("name"))
-    }
-
-    /// Empty if it is not given.
-    pub(super) fn get(&self, name: &str) -> &str {
-        self.0
-            .iter()
-            .find(|(given, _)| given == name)
-            .map_or("", |(_, value)| value)
+        let collection = if is_collection { &self.kind } else { "" };
+        Target::new(collection, &self.namespace, &self.name)
     }
 }
 
-/// The parameters of a page that lists objects. An absent one is empty.
-struct Listing<'a> {
-    namespace: &'a str,
-    search: &'a str,
-    sort: &'a str,
+/// The parameters of a page that lists objects.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Listing {
+    namespace: String,
+    #[serde(rename = "q")]
+    search: String,
+    sort: String,
+    page: String,
+}
+
+impl Listing {
     /// The number of the page, from 1. It may lie beyond the last page.
-    page: usize,
-}
-
-impl<'a> Listing<'a> {
-    fn of(given: &'a Parameters) -> Self {
-        Self {
-            namespace: given.get("namespace"),
-            search: given.get("q"),
-            sort: given.get("sort"),
-            page: given.get("page").parse().unwrap_or(1).max(1),
-        }
+    fn page(&self) -> usize {
+        self.page.parse().unwrap_or(1).max(1)
     }
 }
 
 /// What a page is rendered from.
 struct Screen<'a> {
     app: &'a Arc<App>,
-    given: Parameters,
+    uri: &'a Uri,
     now: Timestamp,
     is_loading: Cell<bool>,
 }
 
 impl Screen<'_> {
+    fn query<T: DeserializeOwned>(&self) -> T {
+        parameters::from_query(self.uri)
+    }
+
     /// Shows an answer, or why there is none.
     fn show<T>(&self, loaded: Loaded<T>, show: impl FnOnce(&T) -> Markup) -> Markup {
         match loaded {
@@ -160,11 +155,12 @@ impl Screen<'_> {
 pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
     let screen = Screen {
         app,
-        given: Parameters::of(uri),
+        uri,
         now: Timestamp::now(),
         is_loading: Cell::new(false),
     };
 
+    let named: ObjectQuery = screen.query();
     let segments: Vec<_> = uri
         .path()
         .split('/')
@@ -181,10 +177,7 @@ pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
             Section::Workloads,
             object::page(&screen, &Target::new(PODS, namespace, name)),
         ),
-        (["object"], _) => (
-            Section::Kinds,
-            object::page(&screen, &screen.given.target()),
-        ),
+        (["object"], _) => (Section::Kinds, object::page(&screen, &named.target())),
         (["kinds"], _) => (Section::Kinds, kinds::page(&screen)),
         (["history"], _) => (Section::History, history::page(&screen)),
         (["failover"], Some(drill)) => (Section::Failover, failover::page(&screen, drill)),
@@ -198,9 +191,7 @@ pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
         }
     };
 
-    let name = segments
-        .get(2)
-        .map_or(screen.given.get("name"), AsRef::as_ref);
+    let name = segments.get(2).map_or(named.name.as_str(), AsRef::as_ref);
     let title = if name.is_empty() {
         section.name()
     } else {

@@ -13,10 +13,13 @@ use futures::StreamExt as _;
 use http::header::{self, HeaderValue};
 use http::{StatusCode, Uri};
 use kontiki_connections::strangers::Account;
+use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::gate::{Caller, Verdict};
-use super::pages::{self, Parameters, respond};
+use super::log::LogQuery;
+use super::pages::{self, respond};
+use super::parameters::from_query;
 use super::{App, forms, log};
 
 /// A page waits so long for its data, and is otherwise sent without and completed later.
@@ -41,29 +44,49 @@ const HEADERS: [(&str, &str); 6] = [
     ("cross-origin-resource-policy", "same-origin"),
     ("cache-control", "no-store"),
 ];
+
 /// These are no secret, and the page that asks for a token needs them.
-const ASSETS: [(&str, &str, &str); 4] = [
-    (
-        "/view.css",
-        "text/css; charset=utf-8",
-        include_str!("assets/view.css"),
-    ),
-    (
-        "/view.js",
-        "text/javascript; charset=utf-8",
-        include_str!("assets/view.js"),
-    ),
-    (
-        "/terminal.js",
-        "text/javascript; charset=utf-8",
-        include_str!("assets/terminal.js"),
-    ),
-    (
-        "/icon.svg",
-        "image/svg+xml",
-        include_str!("assets/icon.svg"),
-    ),
+const ASSETS: [Asset; 4] = [
+    Asset {
+        path: "/view.css",
+        content_type: "text/css; charset=utf-8",
+        text: include_str!("assets/view.css"),
+    },
+    Asset {
+        path: "/view.js",
+        content_type: "text/javascript; charset=utf-8",
+        text: include_str!("assets/view.js"),
+    },
+    Asset {
+        path: "/terminal.js",
+        content_type: "text/javascript; charset=utf-8",
+        text: include_str!("assets/terminal.js"),
+    },
+    Asset {
+        path: "/icon.svg",
+        content_type: "image/svg+xml",
+        text: include_str!("assets/icon.svg"),
+    },
 ];
+
+struct Asset {
+    path: &'static str,
+    content_type: &'static str,
+    text: &'static str,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LoginQuery {
+    token: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LiveQuery {
+    /// The path and the query of the page to follow.
+    page: String,
+}
 
 pub(super) fn router(app: Arc<App>) -> Router {
     Router::new()
@@ -88,11 +111,11 @@ async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    let parameters = Parameters::of(request.uri());
-    let token = Some(parameters.get("token")).filter(|token| !token.is_empty());
+    let LoginQuery { token } = from_query(request.uri());
+    let token = Some(token.as_str()).filter(|token| !token.is_empty());
     let asset = ASSETS
         .iter()
-        .find(|(path, ..)| *path == request.uri().path());
+        .find(|asset| asset.path == request.uri().path());
 
     let verdict = app
         .gate
@@ -117,7 +140,9 @@ async fn guard(
             ([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response()
         }
         // Assets need no session: the locked page uses them too.
-        (_, Some((_, kind, text))) => ([(header::CONTENT_TYPE, *kind)], *text).into_response(),
+        (_, Some(asset)) => {
+            ([(header::CONTENT_TYPE, asset.content_type)], asset.text).into_response()
+        }
         (Verdict::Unknown, None) => (
             StatusCode::UNAUTHORIZED,
             Html(pages::locked().into_string()),
@@ -150,7 +175,7 @@ async fn page(State(app): State<Arc<App>>, uri: Uri) -> Response {
 
 /// Sends the content of the page `?page=` whenever it differs.
 async fn live(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    let Ok(shown) = Parameters::of(&uri).get("page").parse::<Uri>() else {
+    let Ok(shown) = from_query::<LiveQuery>(&uri).page.parse::<Uri>() else {
         return StatusCode::BAD_REQUEST.into_response();
     };
 
@@ -176,15 +201,7 @@ async fn live(State(app): State<Arc<App>>, uri: Uri) -> Response {
 }
 
 async fn follow_log(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    let given = Parameters::of(&uri);
-    let source = log::Source {
-        namespace: given.get("namespace").to_owned(),
-        pod: given.get("pod").to_owned(),
-        container: given.get("container").to_owned(),
-        is_previous: !given.get("previous").is_empty(),
-        filter: given.get("q").to_lowercase(),
-    };
-
+    let source = from_query::<LogQuery>(&uri).into();
     let events = log::follow(app.client.clone(), source).map(|entry| match entry {
         log::Entry::Line(runs) => match &runs[..] {
             [] => Event::default().json_data(""),

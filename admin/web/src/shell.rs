@@ -33,11 +33,14 @@ const FRAME: Duration = Duration::from_millis(25);
 type Exec = WebSocketStream<TokioIo<Upgraded>>;
 
 /// The container in which a shell runs.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
 pub(super) struct Container {
     pub namespace: String,
     pub pod: String,
     /// The uid of the pod. If it is empty, any pod of that name will do.
     pub uid: String,
+    #[serde(rename = "container")]
     pub name: String,
 }
 

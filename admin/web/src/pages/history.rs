@@ -11,10 +11,11 @@ use kontiki_control::history::{
     Change, Changes, Point, Recovery, Subject, Undo, UndoRequest, Verb,
 };
 use maud::{Markup, html};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::parts::{badge, diff, empty, select};
-use super::{Page, Parameters, Screen, Section};
+use super::{Page, Screen, Section};
 use crate::item::Health;
 
 const CHANGES_MAX: usize = 200;
@@ -29,13 +30,38 @@ struct Timeline {
     is_off: bool,
 }
 
-fn subject(given: &Parameters) -> Subject {
-    let [resource, namespace, name] =
-        ["resource", "namespace", "name"].map(|field| given.get(field).to_owned());
-    Subject {
-        resource,
-        namespace,
-        name,
+/// The parameters of the history, and of the pages that undo a change.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct HistoryQuery {
+    resource: String,
+    namespace: String,
+    name: String,
+    /// One of [`PERIODS`].
+    since: String,
+    /// One of [`AUTHORS`].
+    by: String,
+    /// The version of the change to undo.
+    before: String,
+    /// The version that the preview of the undo has shown.
+    basis: String,
+}
+
+impl HistoryQuery {
+    pub(crate) fn subject(&self) -> Subject {
+        Subject {
+            resource: self.resource.clone(),
+            namespace: self.namespace.clone(),
+            name: self.name.clone(),
+        }
+    }
+
+    pub(crate) fn undo_request(&self) -> UndoRequest {
+        UndoRequest {
+            subject: self.subject(),
+            point: self.before.parse().map(Point::Before).unwrap_or_default(),
+            basis: self.basis.parse().ok(),
+        }
     }
 }
 
@@ -84,9 +110,9 @@ pub(super) fn undo_link(
 }
 
 pub(super) fn page(screen: &Screen<'_>) -> Markup {
-    let subject = subject(&screen.given);
-    let since = screen.given.get("since");
-    let by = screen.given.get("by");
+    let query: HistoryQuery = screen.query();
+    let subject = query.subject();
+    let HistoryQuery { since, by, .. } = &query;
     let authors = if by.is_empty() { BY_USERS } else { "" };
 
     html! {
@@ -192,19 +218,6 @@ fn entry(change: &Change, is_single: bool, is_latest: bool) -> Markup {
             details { summary { "The whole object" } (diff(&write.before, &write.after)) }
         }
     } }
-}
-
-pub(crate) fn undo_request(given: &Parameters) -> UndoRequest {
-    let point = given
-        .get("before")
-        .parse()
-        .map(Point::Before)
-        .unwrap_or_default();
-    UndoRequest {
-        subject: subject(given),
-        point,
-        basis: given.get("basis").parse().ok(),
-    }
 }
 
 pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) -> Page {

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::discovery::{self, Kind};
 use super::parts::{empty, pager, select, table_under};
-use super::{Listing, Screen, history, order};
+use super::{Listing, ObjectQuery, Screen, history, order};
 use crate::answers::Table;
 
 const TABLE: &str = "application/json;g=meta.k8s.io;v=v1;as=Table";
@@ -20,10 +20,14 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
 }
 
 fn chosen(screen: &Screen<'_>, kinds: &[Kind]) -> Markup {
-    let id = screen.given.get("kind");
-    let listing = Listing::of(&screen.given);
-    let namespace = listing.namespace;
-    let id = if id.is_empty() { "v1/services" } else { id };
+    let ObjectQuery { kind, .. } = screen.query();
+    let listing: Listing = screen.query();
+    let namespace = listing.namespace.as_str();
+    let id = if kind.is_empty() {
+        "v1/services"
+    } else {
+        &kind
+    };
     let options: Vec<_> = kinds
         .iter()
         .filter(|kind| kind.is_preferred)
@@ -49,12 +53,12 @@ fn chosen(screen: &Screen<'_>, kinds: &[Kind]) -> Markup {
     }
 }
 
-fn page_number(listing: &Listing<'_>) -> usize {
-    listing.page.min(ROWS_MAX / ROWS_PER_PAGE)
+fn page_number(listing: &Listing) -> usize {
+    listing.page().min(ROWS_MAX / ROWS_PER_PAGE)
 }
 
 /// A page lists those before it too, because a continue token would pin it to an old revision.
-fn limit(listing: &Listing<'_>) -> usize {
+fn limit(listing: &Listing) -> usize {
     if listing.search.is_empty() && listing.sort.is_empty() {
         page_number(listing) * ROWS_PER_PAGE
     } else {
@@ -115,11 +119,11 @@ fn shown(cell: &Value) -> String {
     }
 }
 
-fn rows(listing: &Listing<'_>, kind: &Kind, listed: &Value) -> Markup {
+fn rows(listing: &Listing, kind: &Kind, listed: &Value) -> Markup {
     let table = Table::deserialize(listed).unwrap_or_default();
     let (heads, mut found) = read(kind, &table);
     let query = listing.search.to_lowercase();
-    let sort = listing.sort;
+    let sort = listing.sort.as_str();
     found.retain(|row| {
         row.cells
             .iter()
@@ -157,8 +161,8 @@ fn rows(listing: &Listing<'_>, kind: &Kind, listed: &Value) -> Markup {
             "/kinds",
             &[
                 ("kind", &kind.id),
-                ("namespace", listing.namespace),
-                ("q", listing.search),
+                ("namespace", &listing.namespace),
+                ("q", &listing.search),
                 ("sort", sort),
                 ("page", page),
             ],

@@ -17,6 +17,7 @@ use super::parts::{badge, cores, memory, select, table};
 use crate::answers::PodMetrics;
 use crate::feeds::after;
 use crate::item::{Amounts, Health, Item, Kind};
+use crate::log::LogQuery;
 use crate::target::Target;
 
 const USAGE_INTERVAL: Duration = Duration::from_secs(2);
@@ -182,13 +183,18 @@ fn state(status: core_v1::ContainerStatus<'_>) -> Markup {
 }
 
 fn log(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
+    let LogQuery {
+        container,
+        previous,
+        filter,
+        ..
+    } = &screen.query();
     let names: Vec<_> = specs(pod).map(|spec| spec.name()).collect();
     let chosen = names
         .iter()
-        .find(|name| **name == screen.given.get("container"))
+        .find(|name| *name == container)
         .or(names.first())
         .unwrap_or(&"");
-    let [previous, filter] = ["previous", "q"].map(|name| screen.given.get(name));
 
     let source = api::with_query(
         "/log",

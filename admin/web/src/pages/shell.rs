@@ -4,18 +4,31 @@ use http::StatusCode;
 use kontiki_admin::api;
 use maud::html;
 
-use super::{Page, Parameters, Section};
+use super::{Page, Section};
+use crate::shell::Container;
 use crate::target::{PODS, Target};
 
-pub(crate) fn page(given: &Parameters) -> Page {
-    let [namespace, pod, uid, container] =
-        ["namespace", "pod", "uid", "container"].map(|name| (name, given.get(name)));
-    let socket = api::with_query("/terminal", &[namespace, pod, uid, container]);
+pub(crate) fn page(container: &Container) -> Page {
+    let Container {
+        namespace,
+        pod,
+        uid,
+        name,
+    } = container;
+    let socket = api::with_query(
+        "/terminal",
+        &[
+            ("namespace", namespace),
+            ("pod", pod),
+            ("uid", uid),
+            ("container", name),
+        ],
+    );
 
     let content = html! {
         div.row {
-            button #start .primary data-socket=(socket) { "Start a shell in " (container.1) }
-            a.button href=(Target::new(PODS, namespace.1, pod.1).link()) { "Back to the pod" }
+            button #start .primary data-socket=(socket) { "Start a shell in " (name) }
+            a.button href=(Target::new(PODS, namespace, pod).link()) { "Back to the pod" }
             span #state .quiet role="status" {}
         }
         div #terminal {
@@ -28,7 +41,7 @@ pub(crate) fn page(given: &Parameters) -> Page {
     Page::fixed(
         StatusCode::OK,
         Some(Section::Workloads),
-        &format!("Shell in {}/{}", namespace.1, pod.1),
+        &format!("Shell in {namespace}/{pod}"),
         &content,
     )
 }

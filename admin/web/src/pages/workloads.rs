@@ -53,12 +53,12 @@ struct Forest<'a> {
 
 pub(super) fn page(screen: &Screen<'_>) -> Markup {
     let caches = screen.app.caches();
-    let Listing {
-        namespace,
-        search: query,
-        sort,
-        page,
-    } = Listing::of(&screen.given);
+    let listing: Listing = screen.query();
+    let namespace = listing.namespace.as_str();
+    let query = listing.search.as_str();
+    let sort = listing.sort.as_str();
+    let page = listing.page();
+
     let all = || caches.workloads().chain(caches.pods().items.values());
     let owners: HashMap<&str, u8> = caches
         .workloads()
