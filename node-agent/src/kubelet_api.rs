@@ -45,7 +45,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-use self::access::{ClientConnection, Reviewer};
+use self::access::{Certified, ClientConnection, Reviewer};
 use self::session::Sessions;
 use crate::client::access::ClusterAccess;
 use crate::error::AgentError;
@@ -192,10 +192,10 @@ async fn serve_one(
         .1
         .peer_certificates()
         .and_then(|chain| chain.first().cloned());
-    let user = certificate.as_ref().and_then(access::user_of);
+    let certified = certificate.and_then(Certified::of);
 
     // Anyone can connect, but nobody may crowd out the API servers.
-    if user.as_ref().is_some_and(access::is_api_server) {
+    if certified.as_ref().is_some_and(Certified::is_api_server) {
         account.trust();
         return serve_http(Either::Left(stream), router, &account, None).await;
     }
@@ -203,11 +203,7 @@ async fn serve_one(
     let Some(permit) = clients.enter(Some(peer.ip().to_canonical())) else {
         return;
     };
-    let client = Arc::new(ClientConnection::new(
-        certificate.zip(user),
-        reviewer,
-        permit.clone(),
-    ));
+    let client = Arc::new(ClientConnection::new(certified, reviewer, permit.clone()));
     let router = router.layer(from_fn_with_state(client.clone(), access::check));
 
     // After an upgrade, a handler owns the stream that hyper has got. With a pipe in between, it

@@ -49,9 +49,15 @@ enum ProviderError {
 pub struct CredentialProvider {
     program: PathBuf,
     settings: config::Provider,
-    cache: Mutex<HashMap<Scope, (Instant, Vec<Credential>)>>,
+    cache: Mutex<HashMap<Scope, Cached>>,
     /// The locks are by image, so that concurrent pulls run the program once.
     runs: KeyedLock<String>,
+}
+
+#[derive(Debug)]
+struct Cached {
+    credentials: Vec<Credential>,
+    expires: Instant,
 }
 
 /// The images that a response is for.
@@ -110,7 +116,7 @@ impl CredentialProvider {
     fn cached(&self, image: &Reference) -> Option<Vec<Credential>> {
         let mut cache = self.cache.lock();
         let now = Instant::now();
-        cache.retain(|_, (end, _)| now < *end);
+        cache.retain(|_, cached| now < cached.expires);
 
         let scopes = [
             Scope::Image(image.name()),
@@ -120,7 +126,7 @@ impl CredentialProvider {
         scopes
             .iter()
             .find_map(|scope| cache.get(scope))
-            .map(|(_, credentials)| credentials.clone())
+            .map(|cached| cached.credentials.clone())
     }
 
     /// Returns the standard output.
@@ -209,7 +215,11 @@ impl CredentialProvider {
 
         let mut cache = self.cache.lock();
         if cache.len() < PROVIDER_CACHE_ENTRIES_MAX {
-            cache.insert(scope, (Instant::now() + lifetime, credentials.clone()));
+            let cached = Cached {
+                credentials: credentials.clone(),
+                expires: Instant::now() + lifetime,
+            };
+            cache.insert(scope, cached);
         }
         Ok(credentials)
     }

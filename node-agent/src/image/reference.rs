@@ -24,12 +24,29 @@ pub struct Reference {
     pub digest: Option<Digest>,
 }
 
+/// What is wrong with a reference, worded as by Docker.
+#[derive(Debug, thiserror::Error)]
+enum Invalid {
+    #[error("invalid reference format")]
+    Format,
+    #[error("invalid reference format: repository name must be lowercase")]
+    Uppercase,
+    #[error("repository name must not be more than {NAME_BYTES_MAX} characters")]
+    TooLong,
+    #[error("{0}")]
+    Digest(&'static str),
+}
+
 impl Reference {
     /// # Errors
     /// The reason, worded as by Docker.
     pub fn parse(text: &str) -> Result<Self, String> {
+        Self::read(text).map_err(|invalid| invalid.to_string())
+    }
+
+    fn read(text: &str) -> Result<Self, Invalid> {
         let (rest, digest) = match text.split_once('@') {
-            Some((rest, digest)) => (rest, Some(Digest::parse(digest)?)),
+            Some((rest, digest)) => (rest, Some(Digest::parse(digest).map_err(Invalid::Digest)?)),
             None => (text, None),
         };
 
@@ -132,19 +149,17 @@ impl fmt::Display for Reference {
     }
 }
 
-fn check_repository(repository: &str) -> Result<(), String> {
+fn check_repository(repository: &str) -> Result<(), Invalid> {
     if repository.len() > NAME_BYTES_MAX {
-        return Err(format!(
-            "repository name must not be more than {NAME_BYTES_MAX} characters"
-        ));
+        return Err(Invalid::TooLong);
     }
     if repository.chars().any(|c| c.is_ascii_uppercase()) {
-        return Err("invalid reference format: repository name must be lowercase".to_owned());
+        return Err(Invalid::Uppercase);
     }
     if repository.split('/').all(is_component) {
         Ok(())
     } else {
-        Err("invalid reference format".to_owned())
+        Err(Invalid::Format)
     }
 }
 
@@ -158,7 +173,7 @@ fn is_component(part: &str) -> bool {
 }
 
 /// A host name, IPv4 address or bracketed IPv6 address, with an optional port.
-fn check_registry(registry: &str) -> Result<(), String> {
+fn check_registry(registry: &str) -> Result<(), Invalid> {
     let (host, port) = split_port(registry);
     let label = |part: &str| {
         let inner = part.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
@@ -175,11 +190,11 @@ fn check_registry(registry: &str) -> Result<(), String> {
     if is_host && is_port {
         Ok(())
     } else {
-        Err("invalid reference format".to_owned())
+        Err(Invalid::Format)
     }
 }
 
-fn checked_tag(tag: &str) -> Result<String, String> {
+fn checked_tag(tag: &str) -> Result<String, Invalid> {
     let starts = tag
         .chars()
         .next()
@@ -190,7 +205,7 @@ fn checked_tag(tag: &str) -> Result<String, String> {
     if starts && rest && tag.len() <= TAG_BYTES_MAX {
         Ok(tag.to_owned())
     } else {
-        Err("invalid reference format".to_owned())
+        Err(Invalid::Format)
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
@@ -25,6 +25,7 @@ use kontiki_connections::strangers::Account;
 use kontiki_tls::user::{self, User};
 use kontiki_tls::x509::Certificate;
 use rustls_pki_types::CertificateDer;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -35,7 +36,97 @@ use crate::limits::{
     CERTIFICATE_REVIEW_INTERVAL, REVIEW_TIMEOUT, REVIEWS_AT_ONCE, TOKEN_BYTES_MAX,
 };
 
-type Refusal = (StatusCode, String);
+/// Why a request is not passed on.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("Unauthorized")]
+    Unauthenticated,
+    /// The certificate is revoked. The text is the API server's.
+    #[error("{0}")]
+    Revoked(String),
+    #[error("Forbidden (user={user}, verb={verb}, resource=nodes, subresource={subresource})")]
+    Forbidden {
+        user: String,
+        verb: &'static str,
+        subresource: &'static str,
+    },
+    #[error("no API server has reviewed the request")]
+    Unavailable,
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        let status = match self {
+            Self::Unauthenticated | Self::Revoked(_) => StatusCode::UNAUTHORIZED,
+            Self::Forbidden { .. } => StatusCode::FORBIDDEN,
+            Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        (status, self.to_string()).into_response()
+    }
+}
+
+/// A client's certificate, and the user that it names.
+pub(super) struct Certified {
+    certificate: CertificateDer<'static>,
+    user: UserInfo,
+}
+
+impl Certified {
+    pub(super) fn of(certificate: CertificateDer<'static>) -> Option<Self> {
+        let User { name, mut groups } = User::of(&Certificate::parse(&certificate).ok()?).ok()?;
+        groups.push("system:authenticated".to_owned());
+
+        let user = UserInfo {
+            username: Some(name),
+            groups: Some(groups),
+            ..UserInfo::default()
+        };
+        Some(Self { certificate, user })
+    }
+
+    pub(super) fn is_api_server(&self) -> bool {
+        self.user
+            .username
+            .as_deref()
+            .is_some_and(user::is_api_server)
+    }
+}
+
+/// What a request needs on the Node.
+struct Permission {
+    verb: &'static str,
+    /// One of them is enough.
+    subresources: &'static [&'static str],
+}
+
+impl Permission {
+    /// A WebSocket starts with GET, but runs commands. So only paths that are known to be harmless
+    /// count as `get`.
+    fn of(request: &Parts) -> Self {
+        let first_segment = request.uri.path().split('/').nth(1).unwrap_or_default();
+        let (verb, subresources): (_, &[_]) = match (&request.method, first_segment) {
+            (&Method::GET, "metrics") => ("get", &["metrics"]),
+            (&Method::GET, "stats") => ("get", &["stats"]),
+            (&Method::GET, "pods" | "runningpods") => ("get", &["pods", "proxy"]),
+            (&Method::GET, "healthz") => ("get", &["healthz", "proxy"]),
+            (&Method::GET, "containerLogs") => ("get", &["proxy"]),
+            (&Method::DELETE, _) => ("delete", &["proxy"]),
+            _ => ("create", &["proxy"]),
+        };
+        Self { verb, subresources }
+    }
+
+    /// Logs, exec, attach and port-forward are among the paths that only `proxy` permits.
+    fn may_stream(&self) -> bool {
+        self.subresources == ["proxy"]
+    }
+}
+
+/// An API server's answer about a certificate.
+#[derive(Deserialize)]
+struct CertificateReview {
+    refusal: Option<String>,
+}
 
 pub(crate) struct Reviewer {
     client: kube::Client,
@@ -45,7 +136,7 @@ pub(crate) struct Reviewer {
 
 /// A connection whose requests are reviewed.
 pub(super) struct ClientConnection {
-    certified: Option<(CertificateDer<'static>, UserInfo)>,
+    certified: Option<Certified>,
     reviewer: Arc<Reviewer>,
     permit: Arc<Permit>,
     /// Cancelled by the first request whose response may go on for ever.
@@ -54,7 +145,7 @@ pub(super) struct ClientConnection {
 
 impl ClientConnection {
     pub(super) fn new(
-        certified: Option<(CertificateDer<'static>, UserInfo)>,
+        certified: Option<Certified>,
         reviewer: Arc<Reviewer>,
         permit: Arc<Permit>,
     ) -> Self {
@@ -73,32 +164,17 @@ impl ClientConnection {
     /// Waits until the certificate of a client with a stream is revoked. An outage of the API ends
     /// no stream.
     pub(super) async fn revoked(&self) {
-        let Some((certificate, _)) = &self.certified else {
+        let Some(Certified { certificate, .. }) = &self.certified else {
             return std::future::pending().await;
         };
         self.streaming.cancelled().await;
         while !matches!(
             self.reviewer.check_certificate(certificate).await,
-            Err((StatusCode::UNAUTHORIZED, _))
+            Err(Refusal::Revoked(_))
         ) {
             tokio::time::sleep(CERTIFICATE_REVIEW_INTERVAL).await;
         }
     }
-}
-
-pub(super) fn user_of(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
-    let User { name, mut groups } = User::of(&Certificate::parse(certificate).ok()?).ok()?;
-    groups.push("system:authenticated".to_owned());
-
-    Some(UserInfo {
-        username: Some(name),
-        groups: Some(groups),
-        ..UserInfo::default()
-    })
-}
-
-pub(super) fn is_api_server(user: &UserInfo) -> bool {
-    user.username.as_deref().is_some_and(user::is_api_server)
 }
 
 /// Passes on a client's request if it is permitted.
@@ -113,22 +189,22 @@ pub(super) async fn check(
         client.reviewer.decide(client.certified.as_ref(), &head),
     )
     .await;
-    if let Err(refusal) = verdict.unwrap_or_else(|_| Err(unavailable())) {
+    if let Err(refusal) = verdict.unwrap_or(Err(Refusal::Unavailable)) {
         return refusal.into_response();
     }
 
     if let Some(account) = head.extensions.get::<Arc<Account>>() {
         account.trust();
     }
-    if let Some((_, user)) = &client.certified
+    if let Some(Certified { user, .. }) = &client.certified
         && let Some(administrator) = Administrator::of(user)
     {
         head.extensions.insert(administrator);
     }
-    // Logs, exec, attach and port-forward are among the paths that only `proxy` permits.
-    if permission(&head.method, head.uri.path()).1 == ["proxy"] {
+    if Permission::of(&head).may_stream() {
         client.streaming.cancel();
     }
+
     let active = client.permit.request();
     // The connection is not idle while it follows a log.
     let hold = move |frame| {
@@ -149,42 +225,48 @@ impl Reviewer {
         }
     }
 
-    async fn decide(
-        &self,
-        certified: Option<&(CertificateDer<'static>, UserInfo)>,
-        request: &Parts,
-    ) -> Result<(), Refusal> {
+    async fn decide(&self, certified: Option<&Certified>, request: &Parts) -> Result<(), Refusal> {
         let UserInfo {
             username,
             uid,
             groups,
             extra,
         } = match certified {
-            Some((certificate, user)) => {
+            Some(Certified { certificate, user }) => {
                 self.check_certificate(certificate).await?;
                 user.clone()
             }
             None => self.authenticate(request).await?,
         };
 
-        let (verb, subresources) = permission(&request.method, request.uri.path());
+        let Permission { verb, subresources } = Permission::of(request);
         for subresource in subresources {
-            let node = json!({"verb": verb, "version": "v1", "resource": "nodes", "subresource": subresource, "name": self.node_name});
-            let spec = json!({"user": username, "uid": uid, "groups": groups, "extra": extra, "resourceAttributes": node});
+            let node = json!({
+                "verb": verb,
+                "version": "v1",
+                "resource": "nodes",
+                "subresource": subresource,
+                "name": self.node_name,
+            });
+            let spec = json!({
+                "user": username,
+                "uid": uid,
+                "groups": groups,
+                "extra": extra,
+                "resourceAttributes": node,
+            });
+
             let review: SubjectAccessReview = self.review(spec).await?;
             if review.status.is_some_and(|status| status.allowed) {
                 return Ok(());
             }
         }
 
-        let user = username.unwrap_or_default();
-        let subresource = subresources[0];
-        Err((
-            StatusCode::FORBIDDEN,
-            format!(
-                "Forbidden (user={user}, verb={verb}, resource=nodes, subresource={subresource})"
-            ),
-        ))
+        Err(Refusal::Forbidden {
+            user: username.unwrap_or_default(),
+            verb,
+            subresource: subresources[0],
+        })
     }
 
     async fn check_certificate(&self, certificate: &CertificateDer<'_>) -> Result<(), Refusal> {
@@ -195,20 +277,19 @@ impl Reviewer {
 
         match self
             .client
-            .request::<Value>(request.expect("invariant: the path is valid"))
+            .request::<CertificateReview>(request.expect("invariant: the path is valid"))
             .await
         {
-            Ok(answer) => answer["refusal"]
-                .as_str()
-                .map_or(Ok(()), |why| Err((StatusCode::UNAUTHORIZED, why.into()))),
+            Ok(review) => review
+                .refusal
+                .map_or(Ok(()), |why| Err(Refusal::Revoked(why))),
             // An older server, or Kubernetes' own, revokes nothing.
             Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(()),
-            Err(_) => Err(unavailable()),
+            Err(_) => Err(Refusal::Unavailable),
         }
     }
 
     async fn authenticate(&self, request: &Parts) -> Result<UserInfo, Refusal> {
-        let unauthorized = || (StatusCode::UNAUTHORIZED, "Unauthorized".to_owned());
         let header = request
             .headers
             .get(AUTHORIZATION)
@@ -216,14 +297,14 @@ impl Reviewer {
         let bearer = header.filter(|(scheme, token)| {
             scheme.eq_ignore_ascii_case("bearer") && token.len() <= TOKEN_BYTES_MAX
         });
-        let (_, token) = bearer.ok_or_else(unauthorized)?;
+        let (_, token) = bearer.ok_or(Refusal::Unauthenticated)?;
 
         let review: TokenReview = self.review(json!({"token": token})).await?;
         let status = review.status.unwrap_or_default();
         if status.authenticated != Some(true) {
-            return Err(unauthorized());
+            return Err(Refusal::Unauthenticated);
         }
-        status.user.ok_or_else(unauthorized)
+        status.user.ok_or(Refusal::Unauthenticated)
     }
 
     async fn review<K: Resource + DeserializeOwned>(&self, spec: Value) -> Result<K, Refusal> {
@@ -241,27 +322,6 @@ impl Reviewer {
             .request::<K>(request.expect("invariant: the path is valid"))
             .await;
         let answer = answer.inspect_err(|error| tracing::debug!(%error, kind, "a review failed"));
-        answer.map_err(|_| unavailable())
-    }
-}
-
-fn unavailable() -> Refusal {
-    (
-        StatusCode::SERVICE_UNAVAILABLE,
-        "no API server has reviewed the request".to_owned(),
-    )
-}
-
-/// The verb, and the subresources of which a client needs one. A WebSocket starts with GET, but runs
-/// commands. So only paths that are known to be harmless count as `get`.
-fn permission(method: &Method, path: &str) -> (&'static str, &'static [&'static str]) {
-    match (method.as_str(), path.split('/').nth(1).unwrap_or_default()) {
-        ("GET", "metrics") => ("get", &["metrics"]),
-        ("GET", "stats") => ("get", &["stats"]),
-        ("GET", "pods" | "runningpods") => ("get", &["pods", "proxy"]),
-        ("GET", "healthz") => ("get", &["healthz", "proxy"]),
-        ("GET", "containerLogs") => ("get", &["proxy"]),
-        ("DELETE", _) => ("delete", &["proxy"]),
-        _ => ("create", &["proxy"]),
+        answer.map_err(|_| Refusal::Unavailable)
     }
 }

@@ -46,8 +46,24 @@ impl RestartPolicy {
     }
 }
 
+/// What one of `restartPolicyRules` asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RuleAction {
+    Restart,
+    RestartAllContainers,
+}
+
+impl RuleAction {
+    fn named(name: &str) -> Self {
+        match name {
+            "RestartAllContainers" => Self::RestartAllContainers,
+            _ => Self::Restart,
+        }
+    }
+}
+
 /// The action of the container's first rule that matches this exit code. It overrides all policies.
-pub(crate) fn rule_action(container: &Container, exit_code: i32) -> Option<&str> {
+pub(crate) fn rule_action(container: &Container, exit_code: i32) -> Option<RuleAction> {
     container
         .restart_policy_rules
         .iter()
@@ -59,7 +75,7 @@ pub(crate) fn rule_action(container: &Container, exit_code: i32) -> Option<&str>
                 .iter()
                 .flatten()
                 .any(|value| *value == exit_code);
-            (is_listed == (codes.operator == "In")).then_some(rule.action.as_str())
+            (is_listed == (codes.operator == "In")).then(|| RuleAction::named(&rule.action))
         })
 }
 

@@ -47,6 +47,15 @@ pub(crate) enum NfsError {
     Mount(String, String),
 }
 
+/// Why a program that has looked at a share has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CallError {
+    #[error("the server does not respond")]
+    Silent,
+    #[error(transparent)]
+    Program(ProgramError),
+}
+
 /// Mounts the share unless it is mounted, and returns the mount point.
 pub(crate) async fn mount(
     files: &Files,
@@ -83,11 +92,10 @@ pub(crate) async fn mount(
         if blocking_at(&target, is_mounted).await? {
             return Ok(target);
         }
-        errors.push(
-            result
-                .err()
-                .unwrap_or_else(|| "nothing was mounted".to_owned()),
-        );
+        errors.push(match result {
+            Ok(()) => "nothing was mounted".to_owned(),
+            Err(error) => error.to_string(),
+        });
     }
 
     errors.dedup();
@@ -119,7 +127,7 @@ async fn kernel_options(share: &Share) -> Result<Vec<String>, NfsError> {
 
 /// Fails if the server of a mounted share is away. The pod's shim would block on it when it starts
 /// a container.
-pub(crate) async fn probe(target: &Path) -> Result<(), String> {
+pub(crate) async fn probe(target: &Path) -> Result<(), CallError> {
     // Unlike the attributes of files, these are never cached.
     run(
         Command::new("stat").arg("-f").arg(target),
@@ -173,11 +181,11 @@ async fn detach(target: PathBuf, time_limit: Duration) -> io::Result<()> {
     }
 }
 
-async fn run(command: &mut Command, deadline: Instant) -> Result<(), String> {
+async fn run(command: &mut Command, deadline: Instant) -> Result<(), CallError> {
     match program::run(command, deadline.saturating_duration_since(Instant::now())).await {
         Ok(_) => Ok(()),
-        Err(ProgramError::Timeout(_)) => Err("the server does not respond".to_owned()),
-        Err(error) => Err(error.to_string()),
+        Err(ProgramError::Timeout(_)) => Err(CallError::Silent),
+        Err(error) => Err(CallError::Program(error)),
     }
 }
 

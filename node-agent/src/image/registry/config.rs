@@ -63,6 +63,22 @@ struct Entry {
     password: Option<String>,
 }
 
+/// What is wrong with a file of certificates, or of a key.
+#[derive(Debug, thiserror::Error)]
+enum PemError {
+    #[error(transparent)]
+    Unreadable(#[from] std::io::Error),
+    #[error("no certificate in PEM format")]
+    NoCertificate,
+    #[error("a certificate is damaged")]
+    Damaged,
+    #[error("no unencrypted private key in PEM format")]
+    NoKey,
+    /// The key cannot be used, or is not that of the certificate.
+    #[error("{0}")]
+    KeyPair(String),
+}
+
 impl Registries {
     /// Relative paths in the file start at its directory.
     ///
@@ -141,7 +157,8 @@ impl Entry {
             (Some(chain), Some(key)) => {
                 let chain = read("certFile", &dir.join(chain), certificates)?;
                 Some(read("keyFile", &dir.join(key), |pem| {
-                    key_pair(chain, private_key(pem)?).map_err(|error| error.to_string())
+                    key_pair(chain, private_key(pem)?)
+                        .map_err(|error| PemError::KeyPair(error.to_string()))
                 })?)
             }
             (Some(_), None) => return Err(Invalid::at("keyFile", "required with certFile")),
@@ -186,26 +203,25 @@ impl Entry {
 fn read<T>(
     field: &'static str,
     path: &Path,
-    parse: impl FnOnce(&[u8]) -> Result<T, String>,
+    parse: impl FnOnce(&[u8]) -> Result<T, PemError>,
 ) -> Result<T, Invalid> {
     let bytes = std::fs::read(path)
         .map(kontiki_encodings::text::unmarked)
-        .map_err(|error| error.to_string());
+        .map_err(PemError::from);
     let parsed = bytes.and_then(|bytes| parse(&bytes));
     parsed.map_err(|what| Invalid::at(field, format!("{}: {what}", path.display())))
 }
 
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
-        Ok(all) if all.is_empty() => Err("no certificate in PEM format".to_owned()),
+        Ok(all) if all.is_empty() => Err(PemError::NoCertificate),
         Ok(all) if all.iter().all(|der| Certificate::parse(der).is_ok()) => Ok(all),
-        _ => Err("a certificate is damaged".to_owned()),
+        _ => Err(PemError::Damaged),
     }
 }
 
-fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_slice(pem)
-        .map_err(|_| "no unencrypted private key in PEM format".to_owned())
+fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
+    PrivateKeyDer::from_pem_slice(pem).map_err(|_| PemError::NoKey)
 }
 
 /// A map would keep only the last of two entries with one name.

@@ -39,8 +39,8 @@ const SEEN_REPLY: u32 = 1 << 1;
 pub(crate) struct Stale {
     family: Family,
     protocol: Protocol,
-    /// Frontends, each with a backend that it has lost.
-    gone: HashSet<(SocketAddr, SocketAddr)>,
+    /// The backends that frontends have lost.
+    gone: HashSet<Choice>,
     /// Frontends with a new backend.
     served: HashSet<SocketAddr>,
     /// The whole table, if its former contents are unknown.
@@ -50,8 +50,14 @@ pub(crate) struct Stale {
 #[derive(Debug)]
 struct Current {
     frontends: HashSet<SocketAddr>,
-    /// Frontends, each with one of its backends.
-    choices: HashSet<(SocketAddr, SocketAddr)>,
+    choices: HashSet<Choice>,
+}
+
+/// One of the backends of a frontend.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Choice {
+    frontend: SocketAddr,
+    backend: SocketAddr,
 }
 
 impl Stale {
@@ -74,7 +80,7 @@ impl Stale {
             family,
             protocol,
             gone,
-            served: kept.into_iter().map(|(frontend, _)| frontend).collect(),
+            served: kept.into_iter().map(|choice| choice.frontend).collect(),
             current: None,
         }
     }
@@ -110,34 +116,30 @@ impl Stale {
             destination.port(),
         );
         if destination != backend {
+            let from = |frontend| Choice { frontend, backend };
             if let Some(Current { frontends, choices }) = &self.current {
-                let is_lost = |to| frontends.contains(&to) && !choices.contains(&(to, backend));
+                let is_lost = |to| frontends.contains(&to) && !choices.contains(&from(to));
                 return if frontends.contains(&destination) {
                     is_lost(destination)
                 } else {
                     is_lost(node_port) && is_of_this_machine(destination.ip())
                 };
             }
-            return self.gone.contains(&(destination, backend))
-                || self.gone.contains(&(node_port, backend));
+            return self.gone.contains(&from(destination)) || self.gone.contains(&from(node_port));
         }
         self.served.contains(&destination)
             || (self.served.contains(&node_port) && is_of_this_machine(destination.ip()))
     }
 }
 
-/// Returns the frontend and the backend, if the element is a choice of this family and protocol.
-fn choice(
-    element: &Element,
-    family: Family,
-    protocol: Protocol,
-) -> Option<(SocketAddr, SocketAddr)> {
+/// `None` unless the element is a choice of this family and protocol.
+fn choice(element: &Element, family: Family, protocol: Protocol) -> Option<Choice> {
     match element {
         Element::Choice(from, _, to) if from.protocol == protocol && element.family() == family => {
-            Some((
-                SocketAddr::new(from.address, from.port),
-                SocketAddr::new(to.address, to.port),
-            ))
+            Some(Choice {
+                frontend: SocketAddr::new(from.address, from.port),
+                backend: SocketAddr::new(to.address, to.port),
+            })
         }
         _ => None,
     }

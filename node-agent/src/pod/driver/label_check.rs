@@ -15,9 +15,13 @@ use tokio_util::task::AbortOnDropHandle;
 pub(crate) struct LabelCheck {
     /// The pods, by uid.
     pub waiting: HashMap<String, Arc<Pod>>,
-    /// The read of the Node, with the pods that were waiting when it began. For later pods, its
-    /// answer may be too old.
-    read: Option<(Vec<String>, AbortOnDropHandle<Option<Node>>)>,
+    read: Option<NodeRead>,
+}
+
+struct NodeRead {
+    /// The pods that were waiting when the read began. For later pods, its answer may be too old.
+    uids: Vec<String>,
+    task: AbortOnDropHandle<Option<Node>>,
 }
 
 impl LabelCheck {
@@ -35,14 +39,12 @@ impl LabelCheck {
         }
 
         // Pods that arrive during this read wait for the next one.
-        let (uids, read) = self.read.get_or_insert_with(|| {
-            (
-                self.waiting.keys().cloned().collect(),
-                AbortOnDropHandle::new(tokio::spawn(read_node())),
-            )
+        let NodeRead { uids, task } = self.read.get_or_insert_with(|| NodeRead {
+            uids: self.waiting.keys().cloned().collect(),
+            task: AbortOnDropHandle::new(tokio::spawn(read_node())),
         });
 
-        let node = read
+        let node = task
             .await
             .expect("invariant: reading the Node does not panic");
         let pods = uids

@@ -28,11 +28,20 @@ use crate::pod::probe::{Counter, ProbeSeries, initial_delay};
 use crate::spec::environment::{Budget, TooLarge, expand};
 use crate::supervision::contain_async;
 
-/// Container, attempt and verdict.
-type Update = (usize, u32, Verdict);
+/// One run of a container. A verdict about an earlier run says nothing about the next one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Instance {
+    pub container: usize,
+    pub attempt: u32,
+}
+
+pub(crate) struct Update {
+    pub instance: Instance,
+    pub verdict: Verdict,
+}
 
 pub(crate) struct Probes {
-    tasks: HashMap<(usize, u32), AbortOnDropHandle<()>>,
+    tasks: HashMap<Instance, AbortOnDropHandle<()>>,
     sender: mpsc::Sender<Update>,
     verdicts: mpsc::Receiver<Update>,
     ending: CancellationToken,
@@ -51,27 +60,27 @@ impl Default for Probes {
 }
 
 impl Probes {
-    /// Probes exactly the `running` containers (index and attempt) from now on.
+    /// Probes exactly the `running` containers from now on.
     pub(crate) fn follow(
         &mut self,
-        running: &[(usize, u32)],
+        running: &[Instance],
         machine: &Machine,
         context: &Arc<Context>,
     ) {
         if machine.ending.is_some() {
             self.ending.cancel();
         }
-        self.tasks.retain(|key, _| running.contains(key));
+        self.tasks.retain(|instance, _| running.contains(instance));
 
-        for (container, attempt) in running {
-            let spec = machine.container_spec(*container);
+        for &instance in running {
+            let spec = machine.container_spec(instance.container);
             let has_probes = spec.startup_probe.is_some()
                 || spec.liveness_probe.is_some()
                 || spec.readiness_probe.is_some();
-            if !has_probes || self.tasks.contains_key(&(*container, *attempt)) {
+            if !has_probes || self.tasks.contains_key(&instance) {
                 continue;
             }
-            let record = &machine.containers[*container];
+            let record = &machine.containers[instance.container];
             let RunState::Running { started_at, .. } = record.run else {
                 continue;
             };
@@ -81,8 +90,8 @@ impl Probes {
                 pod: machine.pod.clone(),
                 container: spec.clone(),
                 ip: machine.ips.first().cloned().unwrap_or_default(),
-                field_path: machine.field_path(*container),
-                key: (*container, *attempt),
+                field_path: machine.field_path(instance.container),
+                instance,
                 started_at,
                 is_started: record.is_started,
                 sender: self.sender.clone(),
@@ -96,10 +105,8 @@ impl Probes {
                     quarantine::report(&context, &pod, &panic);
                 }
             };
-            self.tasks.insert(
-                (*container, *attempt),
-                AbortOnDropHandle::new(tokio::spawn(probing)),
-            );
+            self.tasks
+                .insert(instance, AbortOnDropHandle::new(tokio::spawn(probing)));
         }
     }
 
@@ -115,7 +122,7 @@ struct ProbeTask {
     container: Container,
     ip: String,
     field_path: String,
-    key: (usize, u32),
+    instance: Instance,
     started_at: Timestamp,
     /// The startup probe has succeeded under a previous agent, or there is none.
     is_started: bool,
@@ -219,7 +226,10 @@ impl ProbeTask {
             if let Some(verdict) = verdict
                 && self
                     .sender
-                    .send((self.key.0, self.key.1, verdict))
+                    .send(Update {
+                        instance: self.instance,
+                        verdict,
+                    })
                     .await
                     .is_err()
             {

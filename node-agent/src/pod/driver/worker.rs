@@ -25,7 +25,7 @@ use super::context::Context;
 use super::handover::Victim;
 use super::hooks::Hooks;
 use super::image_pull::{ensure_image, image_ref};
-use super::probes::Probes;
+use super::probes::{Instance, Probes, Update};
 use super::start::{self, Start};
 use super::status_sync::{Saved, StatusSync};
 use super::{quarantine, sandbox};
@@ -189,7 +189,8 @@ impl Worker {
                     None => return,
                 },
                 Some(done) = self.in_flight.next(), if !self.in_flight.is_empty() => self.handle_done(done),
-                Some((container, attempt, verdict)) = self.probes.next() => {
+                Some(Update { instance, verdict }) = self.probes.next() => {
+                    let Instance { container, attempt } = instance;
                     self.handle(Input::Probed { container, attempt, verdict }, Timestamp::now());
                 }
                 Ok(()) = device_changes.changed(), if !self.machine.devices.is_empty() => {}
@@ -628,13 +629,16 @@ impl Worker {
 
     /// Probes exactly the running containers, while the pod may serve.
     fn probe(&mut self) {
-        let running: Vec<(usize, u32)> = self
+        let running: Vec<Instance> = self
             .machine
             .containers
             .iter()
             .enumerate()
             .filter(|(_, record)| record.is_up() && self.machine.may_serve())
-            .map(|(container, record)| (container, record.attempt.unwrap_or(0)))
+            .map(|(container, record)| Instance {
+                container,
+                attempt: record.attempt.unwrap_or(0),
+            })
             .collect();
         self.probes.follow(&running, &self.machine, &self.context);
     }

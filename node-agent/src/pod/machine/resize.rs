@@ -46,8 +46,15 @@ struct Target {
     pod: Total,
     /// The pod's own amounts, which containers inherit.
     own: Amounts,
-    /// The containers, each with the instance that is resized.
-    containers: Vec<(usize, Option<u32>, ResourceRequirements)>,
+    containers: Vec<ContainerTarget>,
+}
+
+#[derive(Debug)]
+struct ContainerTarget {
+    index: usize,
+    /// The instance that is resized.
+    attempt: Option<u32>,
+    resources: ResourceRequirements,
 }
 
 impl Resizing {
@@ -102,13 +109,14 @@ impl Machine {
             return next.wake_at(until);
         }
 
-        let target = |container: &usize| {
-            let resources = self
-                .container_spec(*container)
+        let target = |&index: &usize| ContainerTarget {
+            index,
+            attempt: self.containers[index].attempt,
+            resources: self
+                .container_spec(index)
                 .resources
                 .clone()
-                .unwrap_or_default();
-            (*container, self.containers[*container].attempt, resources)
+                .unwrap_or_default(),
         };
         let containers = different.iter().map(target).collect();
         self.resizing.in_flight = Some(Target {
@@ -220,11 +228,11 @@ impl Machine {
         self.resizing.retry.succeeded();
         self.resizing.pod = target.pod;
         self.resizing.error = None;
-        for (container, attempt, resources) in target.containers {
-            let record = &mut self.containers[container];
+        for container in target.containers {
+            let record = &mut self.containers[container.index];
             // An instance that has started meanwhile was not part of this resize.
-            if record.attempt == attempt {
-                record.resources = Some(resources);
+            if record.attempt == container.attempt {
+                record.resources = Some(container.resources);
                 record.inherited = target.own;
             }
         }

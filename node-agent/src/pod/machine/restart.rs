@@ -5,7 +5,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::{Activity, ContainerRecord, Machine, Next};
 use crate::pod::backoff::{Backoff, after};
-use crate::pod::restart::{RestartPolicy, rule_action};
+use crate::pod::restart::{RestartPolicy, RuleAction, rule_action};
 use crate::pod::termination::{EXIT_CODE_UNKNOWN, Termination};
 use crate::spec::{ContainerKind, containers_of};
 
@@ -46,7 +46,7 @@ impl Machine {
             .filter_map(|(record, (_, spec))| rule_action(spec, record.terminated()?.exit_code));
         self.ending.is_none()
             && self.finished.is_none()
-            && actions.any(|action| action == "RestartAllContainers")
+            && actions.any(|action| action == RuleAction::RestartAllContainers)
     }
 
     /// Kills the containers, and then starts over with the init containers. Sandbox and volumes

@@ -32,8 +32,15 @@ pub(crate) struct Sockets<'a> {
     desired: &'a Desired,
     ports: Vec<Port>,
     siblings: Siblings,
-    reported: Option<(Option<String>, Instant)>,
+    reported: Option<Report>,
     problems: Problems,
+}
+
+/// What was last written to the Node.
+struct Report {
+    /// The value of the annotation, if there is one.
+    sockets: Option<String>,
+    at: Instant,
 }
 
 struct Port {
@@ -160,13 +167,18 @@ impl<'a> Sockets<'a> {
         if self
             .reported
             .as_ref()
-            .is_some_and(|(old, at)| *old == sockets && at.elapsed() < INGRESS_REPORT_INTERVAL)
+            .is_some_and(|old| old.sockets == sockets && old.at.elapsed() < INGRESS_REPORT_INTERVAL)
         {
             return true;
         }
 
         match annotate(&self.client, &self.node_name, sockets.as_deref()).await {
-            Ok(()) => self.reported = Some((sockets, Instant::now())),
+            Ok(()) => {
+                self.reported = Some(Report {
+                    sockets,
+                    at: Instant::now(),
+                })
+            }
             Err(error) => {
                 warn_unless_outage!(%error, "cannot report where Ingresses are served, retrying");
                 self.reported = None;

@@ -16,7 +16,12 @@ type Answer = Arc<OnceCell<Vec<IpAddr>>>;
 pub(super) struct Names {
     threads: Arc<Semaphore>,
     /// Only objects of the cluster choose the names, not clients.
-    answers: Mutex<HashMap<String, (Instant, Answer)>>,
+    answers: Mutex<HashMap<String, Lookup>>,
+}
+
+struct Lookup {
+    started: Instant,
+    answer: Answer,
 }
 
 impl Names {
@@ -44,14 +49,18 @@ impl Names {
 
     fn answer(&self, host: &str) -> Answer {
         let mut answers = self.answers.lock();
-        let is_fresh = |since: &Instant| since.elapsed() < INGRESS_NAME_KEPT_FOR;
-        if let Some((_, answer)) = answers.get(host).filter(|(since, _)| is_fresh(since)) {
-            return answer.clone();
+        let is_fresh = |lookup: &Lookup| lookup.started.elapsed() < INGRESS_NAME_KEPT_FOR;
+        if let Some(lookup) = answers.get(host).filter(|lookup| is_fresh(lookup)) {
+            return lookup.answer.clone();
         }
 
-        answers.retain(|_, (since, _)| is_fresh(since));
+        answers.retain(|_, lookup| is_fresh(lookup));
         let answer = Answer::default();
-        answers.insert(host.to_owned(), (Instant::now(), answer.clone()));
+        let lookup = Lookup {
+            started: Instant::now(),
+            answer: answer.clone(),
+        };
+        answers.insert(host.to_owned(), lookup);
         answer
     }
 

@@ -74,10 +74,15 @@ pub(crate) struct Pods(Mutex<Pool>);
 
 #[derive(Default)]
 struct Pool {
-    connections: HashMap<Key, Vec<(Connection, Instant)>>,
+    connections: HashMap<Key, Vec<Idle>>,
     swept: Option<Instant>,
     /// When pods could last not be reached.
     suspects: HashMap<SocketAddr, Instant>,
+}
+
+struct Idle {
+    connection: Connection,
+    since: Instant,
 }
 
 enum Connection {
@@ -199,16 +204,16 @@ impl Pods {
     fn take(&self, key: &Key) -> Option<Connection> {
         let mut kept = self.0.lock();
         let connections = kept.connections.get_mut(key)?;
-        let is_usable = |(connection, since): &(Connection, Instant)| {
-            connection.is_ready() && since.elapsed() < INGRESS_KEPT_FOR
-        };
+        let is_usable =
+            |idle: &Idle| idle.connection.is_ready() && idle.since.elapsed() < INGRESS_KEPT_FOR;
         let at = connections.iter().rposition(is_usable)?;
 
-        if let (Connection::Http2(sender), since) = &mut connections[at] {
-            *since = Instant::now();
+        let idle = &mut connections[at];
+        if let Connection::Http2(sender) = &idle.connection {
+            idle.since = Instant::now();
             return Some(Connection::Http2(sender.clone()));
         }
-        Some(connections.swap_remove(at).0)
+        Some(connections.swap_remove(at).connection)
     }
 
     /// Keeps a connection, which becomes ready when its response has been read.
@@ -222,14 +227,17 @@ impl Pods {
         {
             kept.swept = Some(now);
             kept.connections.retain(|_, connections| {
-                connections.retain(|(_, since)| now - *since < INGRESS_KEPT_FOR);
+                connections.retain(|idle| now - idle.since < INGRESS_KEPT_FOR);
                 !connections.is_empty()
             });
         }
 
         let connections = kept.connections.entry(key.clone()).or_default();
         if connections.len() < INGRESS_KEPT_MAX {
-            connections.push((connection, now));
+            connections.push(Idle {
+                connection,
+                since: now,
+            });
         }
     }
 }

@@ -17,12 +17,31 @@ use crate::volume::certificates::{self, Verdict};
 /// The state of one projection.
 #[derive(Clone, Default)]
 pub(super) struct Credential {
-    /// The files, and when to renew them.
-    current: Option<(Vec<(String, String)>, Timestamp)>,
-    /// The name of the open request, and its key.
-    pending: Option<(String, String)>,
+    current: Option<Issued>,
+    pending: Option<OpenRequest>,
     /// As with a kubelet, a refusal is final.
     refusal: Option<String>,
+}
+
+#[derive(Clone)]
+struct Issued {
+    /// The contents of the files, by path.
+    files: Vec<(String, String)>,
+    renew_at: Timestamp,
+}
+
+#[derive(Clone)]
+struct OpenRequest {
+    name: String,
+    /// The private key, as PEM.
+    key: String,
+}
+
+struct Generated {
+    /// The private key, as PEM.
+    key: String,
+    /// An empty signing request as DER, which proves the possession of the key.
+    proof: Vec<u8>,
 }
 
 /// Hides the private keys.
@@ -43,7 +62,7 @@ impl Credential {
         let is_due = self
             .current
             .as_ref()
-            .is_none_or(|(_, renew_at)| *renew_at <= Timestamp::now());
+            .is_none_or(|issued| issued.renew_at <= Timestamp::now());
         if is_due && let Err(error) = self.renew(api, pod, source).await {
             if self.current.is_none() {
                 return Err(error);
@@ -55,7 +74,8 @@ impl Credential {
             );
         }
 
-        Ok(self.current.clone().unwrap_or_default().0)
+        let files = self.current.as_ref().map(|issued| issued.files.clone());
+        Ok(files.unwrap_or_default())
     }
 
     async fn renew(
@@ -68,13 +88,13 @@ impl Credential {
             return Err(SetUpError::Unavailable(refusal.clone()));
         }
 
-        let (name, key) = match self.pending.clone() {
+        let OpenRequest { name, key } = match self.pending.clone() {
             Some(pending) => pending,
             None => {
-                let (key, proof) = generate(&source.key_type)?;
+                let Generated { key, proof } = generate(&source.key_type)?;
                 let name = api.request_certificate(pod, source, proof).await;
                 let name = name.map_err(SetUpError::RequestCertificate)?;
-                self.pending.insert((name, key)).clone()
+                self.pending.insert(OpenRequest { name, key }).clone()
             }
         };
 
@@ -87,8 +107,9 @@ impl Credential {
 
         match certificates::verdict(&status) {
             Some(Verdict::Issued { chain, renew_at }) => {
+                let files = certificates::files(source, &key, &chain);
                 *self = Self {
-                    current: Some((certificates::files(source, &key, &chain), renew_at)),
+                    current: Some(Issued { files, renew_at }),
                     ..Self::default()
                 };
                 Ok(())
@@ -103,8 +124,7 @@ impl Credential {
     }
 }
 
-/// A key as PEM, and an empty signing request as DER, which proves its possession.
-fn generate(key_type: &str) -> Result<(String, Vec<u8>), SetUpError> {
+fn generate(key_type: &str) -> Result<Generated, SetUpError> {
     let algorithm = match key_type {
         "ECDSAP256" => &rcgen::PKCS_ECDSA_P256_SHA256,
         "ECDSAP384" => &rcgen::PKCS_ECDSA_P384_SHA384,
@@ -116,8 +136,8 @@ fn generate(key_type: &str) -> Result<(String, Vec<u8>), SetUpError> {
     let mut params = CertificateParams::default();
     // rcgen's default subject is not empty.
     params.distinguished_name = DistinguishedName::new();
-    Ok((
-        key.serialize_pem(),
-        params.serialize_request(&key)?.der().to_vec(),
-    ))
+    Ok(Generated {
+        key: key.serialize_pem(),
+        proof: params.serialize_request(&key)?.der().to_vec(),
+    })
 }
