@@ -37,8 +37,14 @@ pub struct Prefix {
 #[derive(Default)]
 pub(crate) struct PrefixSums {
     /// For each depth, the prefix that is being summed.
-    open: [(Vec<u8>, u64); DEPTHS],
+    open: [Sum; DEPTHS],
     largest: Vec<Prefix>,
+}
+
+#[derive(Default)]
+struct Sum {
+    prefix: Vec<u8>,
+    bytes: u64,
 }
 
 impl PrefixSums {
@@ -46,11 +52,11 @@ impl PrefixSums {
         // A leading slash ends no prefix.
         let slashes = (1..key.len().min(PREFIX_LENGTH_MAX)).filter(|at| key[*at] == b'/');
         for (depth, slash) in slashes.take(DEPTHS).enumerate() {
-            if self.open[depth].0 != key[..=slash] {
+            if self.open[depth].prefix != key[..=slash] {
                 self.close(depth);
-                self.open[depth].0 = key[..=slash].to_vec();
+                self.open[depth].prefix = key[..=slash].to_vec();
             }
-            self.open[depth].1 += bytes;
+            self.open[depth].bytes += bytes;
         }
     }
 
@@ -60,12 +66,12 @@ impl PrefixSums {
     }
 
     fn close(&mut self, depth: usize) {
-        let (name, bytes) = std::mem::take(&mut self.open[depth]);
+        let Sum { prefix, bytes } = std::mem::take(&mut self.open[depth]);
         if bytes < PREFIX_BYTES_MIN {
             return;
         }
 
-        let name = name.escape_ascii().to_string();
+        let name = prefix.escape_ascii().to_string();
         self.largest.push(Prefix { name, bytes });
         self.largest.sort_by_key(|prefix| Reverse(prefix.bytes));
         self.largest.truncate(PREFIXES_SHOWN);

@@ -23,8 +23,14 @@ const LIVE_HOLDER_ANSWERS: u64 = 2;
 pub(super) struct Copies {
     replica: Arc<Replica>,
     pub(super) incarnation: Incarnation,
-    /// The first sighting of another holder by each member, with that member's own incarnation.
-    sightings: Mutex<BTreeMap<MemberId, (Incarnation, Holder)>>,
+    /// The first sighting of another holder by each member.
+    sightings: Mutex<BTreeMap<MemberId, Sighting>>,
+}
+
+struct Sighting {
+    /// The incarnation of the member that has seen the holder.
+    witness: Incarnation,
+    holder: Holder,
 }
 
 impl Copies {
@@ -54,15 +60,16 @@ impl Copies {
 
         let mut sightings = self.sightings.lock();
         // Counts are comparable only while neither the witness nor the holder has restarted.
-        let first = sightings.get(&from).filter(|(witness, first)| {
-            *witness == details.incarnation && first.incarnation == holder.incarnation
+        let witness = details.incarnation;
+        let first = sightings.get(&from).filter(|first| {
+            first.witness == witness && first.holder.incarnation == holder.incarnation
         });
-        let Some((_, first)) = first else {
-            sightings.insert(from, (details.incarnation, holder));
+        let Some(first) = first else {
+            sightings.insert(from, Sighting { witness, holder });
             return;
         };
 
-        if holder.answers >= first.answers + LIVE_HOLDER_ANSWERS {
+        if holder.answers >= first.holder.answers + LIVE_HOLDER_ANSWERS {
             exit(&format!(
                 "this member is already running on another machine: member {from} reaches another process with the id \
                  {}. Was this machine or its disk copied? Stop one of the two, or empty the copy's data directory and \

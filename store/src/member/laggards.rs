@@ -15,8 +15,14 @@ use crate::limits::FOLLOWER_LAG_MAX;
 
 #[derive(Default)]
 pub(super) struct Laggards {
-    /// Times at which the leader's log reached an index, oldest first.
-    samples: VecDeque<(Instant, u64)>,
+    /// The oldest comes first.
+    samples: VecDeque<Sample>,
+}
+
+/// How far the leader's log reached at some time.
+struct Sample {
+    taken: Instant,
+    last_index: u64,
 }
 
 /// Another voter, as the leader sees it.
@@ -51,14 +57,17 @@ impl Laggards {
 
     /// The last entry that the leader has had for `lag_max`.
     fn due(&mut self, now: Instant, last_index: u64, lag_max: Duration) -> Option<u64> {
-        self.samples.push_back((now, last_index));
+        self.samples.push_back(Sample {
+            taken: now,
+            last_index,
+        });
 
-        let is_old = |(time, _): &(Instant, u64)| now.duration_since(*time) >= lag_max;
+        let is_old = |sample: &Sample| now.duration_since(sample.taken) >= lag_max;
         while self.samples.get(1).is_some_and(is_old) {
             self.samples.pop_front();
         }
         let oldest = self.samples.front().filter(|sample| is_old(sample));
-        oldest.map(|(_, index)| *index)
+        oldest.map(|sample| sample.last_index)
     }
 }
 

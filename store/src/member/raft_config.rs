@@ -17,13 +17,26 @@ use crate::cluster::Address;
 use crate::cluster::activity::{Activity, Contact};
 use crate::cluster::raft_config::{self, Configuration, Replication, Step};
 use crate::cluster::reconfig_check::Health;
+use crate::consensus::raft::RaftError;
 use crate::consensus::types::{LogId, Membership, MembershipChange};
+use crate::error::StoreError;
 use crate::ids::MemberId;
 use crate::io::time::{sleep, timeout};
 use crate::limits::{
     ACTIVITY_INTERVAL, DISMISS_GRACE, PROMOTE_LAG_ENTRIES, RECONFIGURE_INTERVAL,
     RECONFIGURE_TIMEOUT,
 };
+
+/// Why a step was not taken. It is planned and tried again.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error("no remaining voter is active")]
+    NoSuccessor,
+    #[error(transparent)]
+    Transfer(#[from] StoreError),
+    #[error(transparent)]
+    Raft(#[from] RaftError),
+}
 
 /// The leader's view of the cluster at one moment.
 pub(super) struct View {
@@ -236,7 +249,8 @@ impl Reconfiguration {
         if let Some(step) = step {
             match timeout(RECONFIGURE_TIMEOUT, self.take(step, &view)).await {
                 Ok(Ok(())) => {}
-                Ok(Err(reason)) => {
+                Ok(Err(error)) => {
+                    let reason = error.to_string();
                     tracing::debug!(reason, "cannot change raft's configuration yet, retrying")
                 }
                 Err(_) => tracing::warn!("no quorum for the change of raft's configuration"),
@@ -245,7 +259,7 @@ impl Reconfiguration {
         is_pending
     }
 
-    async fn take(&self, step: Step, view: &View) -> Result<(), String> {
+    async fn take(&self, step: Step, view: &View) -> Result<(), StepError> {
         let address = |peer_urls| Address { peer_urls };
         let changes = match step {
             // An empty change only completes the joint configuration.
@@ -266,10 +280,10 @@ impl Reconfiguration {
                 // The longest log needs the least catching up before it can be elected.
                 let to = active
                     .max_by_key(|id| view.matched.get(id))
-                    .ok_or("no remaining voter is active")?;
+                    .ok_or(StepError::NoSuccessor)?;
                 return transfer_leadership(&self.replica, Some(to))
                     .await
-                    .map_err(|error| error.to_string());
+                    .map_err(StepError::from);
             }
         };
 
@@ -277,7 +291,7 @@ impl Reconfiguration {
             .raft
             .change_membership(changes, view.configured)
             .await
-            .map_err(|error| error.to_string())
+            .map_err(StepError::from)
     }
 
     /// `None` on a follower.

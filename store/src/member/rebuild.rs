@@ -2,14 +2,16 @@
 //!
 //! Only the state is replaced. Log and vote stay, because other members rely on them.
 
+use std::io;
 use std::sync::Arc;
 
 use super::alarms::Quarantine;
 use super::replica::Replica;
 use super::transfer::transfer_leadership;
-use crate::consensus::fetch::fetch;
+use crate::consensus::fetch::{FetchError, fetch};
 use crate::consensus::rebuild::Rebuilder;
 use crate::error::StoreError;
+use crate::ids::LogIndex;
 use crate::io::checkpoint::Checkpoints;
 use crate::io::time::{Instant, timeout_at};
 use crate::limits::{REBUILD_PAUSE, SNAPSHOT_CALL_TIMEOUT};
@@ -21,6 +23,27 @@ pub(super) struct Rebuild {
     quarantine: Arc<Quarantine>,
     checkpoints: Checkpoints,
     rebuilder: Rebuilder<State>,
+}
+
+/// Why one attempt has not replaced the state. The next one follows after a pause.
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    #[error("no leader")]
+    NoLeader,
+    #[error("leadership is transferred first")]
+    WasLeader,
+    #[error(transparent)]
+    Transfer(#[from] StoreError),
+    #[error("the leader has no address")]
+    NoAddress,
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error(transparent)]
+    Install(#[from] io::Error),
+    #[error("this member has not applied entry {0} in time")]
+    Behind(LogIndex),
+    #[error("stopping")]
+    Stopping,
 }
 
 impl Rebuild {
@@ -72,7 +95,10 @@ impl Rebuild {
         loop {
             match self.rebuild().await {
                 Ok(()) => break,
-                Err(error) => tracing::warn!(error, "cannot rebuild this member yet, retrying"),
+                Err(error) => tracing::warn!(
+                    error = error.to_string(),
+                    "cannot rebuild this member yet, retrying"
+                ),
             }
             if !self.replica.pause(REBUILD_PAUSE).await {
                 return false;
@@ -88,26 +114,24 @@ impl Rebuild {
         true
     }
 
-    async fn rebuild(&self) -> Result<(), String> {
-        let leader = self.replica.leader().ok_or("no leader")?;
+    async fn rebuild(&self) -> Result<(), AttemptError> {
+        let leader = self.replica.leader().ok_or(AttemptError::NoLeader)?;
         if leader.is_self {
             // The state must come from another member, and a corrupt one must not lead.
-            transfer_leadership(&self.replica, None)
-                .await
-                .map_err(|error: StoreError| error.to_string())?;
-            return Err("leadership is transferred first".to_owned());
+            transfer_leadership(&self.replica, None).await?;
+            return Err(AttemptError::WasLeader);
         }
 
         let client = self
             .replica
             .client(leader.member, Lane::Bulk)
-            .ok_or("the leader has no address")?;
+            .ok_or(AttemptError::NoAddress)?;
         let fetched = tokio::select! {
             biased;
             fetched = fetch(&client, &self.checkpoints, &self.replica.metrics.snapshots, true) => fetched,
-            () = self.replica.stop.cancelled() => return Err("stopping".to_owned()),
+            () = self.replica.stop.cancelled() => return Err(AttemptError::Stopping),
         };
-        let (dir, upto) = fetched.map_err(|error| error.to_string())?;
+        let (dir, upto) = fetched?;
 
         // The copy is brought up to date from this member's log, so it must not be ahead.
         let mut progress = self.replica.progress.clone();
@@ -115,14 +139,13 @@ impl Rebuild {
         let deadline = Instant::now() + SNAPSHOT_CALL_TIMEOUT;
         timeout_at(deadline, reached)
             .await
-            .map_err(|_| format!("this member has not applied entry {upto} in time"))?
-            .map_err(|_| "stopping".to_owned())?;
+            .map_err(|_| AttemptError::Behind(upto))?
+            .map_err(|_| AttemptError::Stopping)?;
 
-        let rebuilt = self
+        let applied = self
             .rebuilder
             .rebuild(self.replica.log.clone(), dir, upto)
-            .await;
-        let applied = rebuilt.map_err(|error| error.to_string())?;
+            .await?;
         tracing::info!(member = %leader.member, copied = %upto, %applied, "replaced the state with the leader's");
         Ok(())
     }

@@ -18,12 +18,17 @@ use crate::metrics::SnapshotMetrics;
 /// Receives one snapshot at a time.
 pub struct Receiver {
     checkpoints: Checkpoints,
-    /// The snapshot in transit, and the member that sends it. The lock also guards
-    /// [`Checkpoints::partial`].
-    incoming: Mutex<Option<(MemberId, Incoming)>>,
+    /// The lock also guards [`Checkpoints::partial`].
+    transfer: Mutex<Option<Transfer>>,
     /// Whether a message has arrived since the last [`Receiver::expire`].
     was_used: AtomicBool,
     pub(super) metrics: SnapshotMetrics,
+}
+
+/// A snapshot in transit.
+struct Transfer {
+    from: MemberId,
+    incoming: Incoming,
 }
 
 /// A complete snapshot.
@@ -37,7 +42,7 @@ impl Receiver {
     pub fn new(checkpoints: Checkpoints, metrics: SnapshotMetrics) -> Self {
         Self {
             checkpoints,
-            incoming: Mutex::default(),
+            transfer: Mutex::default(),
             was_used: AtomicBool::new(false),
             metrics,
         }
@@ -56,13 +61,13 @@ impl Receiver {
         let Manifest { parts } = codec::decode(body).map_err(io::Error::other)?;
         self.was_used.store(true, Ordering::Relaxed);
 
-        let mut current = self.incoming.lock();
+        let mut current = self.transfer.lock();
         *current = None;
         let incoming = Incoming::begin(&self.checkpoints.partial(), parts, self.metrics.clone());
         let incoming = incoming.inspect_err(|_| self.remove_files())?;
 
         let answer = codec::encode(&incoming.present);
-        *current = Some((from, incoming));
+        *current = Some(Transfer { from, incoming });
         Ok(answer.into())
     }
 
@@ -88,8 +93,9 @@ impl Receiver {
     pub fn end(&self, from: MemberId, body: &[u8]) -> io::Result<Received> {
         let End { vote, meta } = codec::decode(body).map_err(io::Error::other)?;
 
-        let mut current = self.incoming.lock();
-        let Some((_, incoming)) = current.take_if(|(sender, _)| *sender == from) else {
+        let mut current = self.transfer.lock();
+        let Some(Transfer { incoming, .. }) = current.take_if(|transfer| transfer.from == from)
+        else {
             return Err(invalid("end without a transfer"));
         };
         incoming.finish()?;
@@ -100,7 +106,7 @@ impl Receiver {
 
     /// Deletes a transfer that has not advanced since the last call.
     pub(crate) fn expire(&self) {
-        let mut current = self.incoming.lock();
+        let mut current = self.transfer.lock();
         if !self.was_used.swap(false, Ordering::Relaxed) {
             *current = None;
             self.remove_files();
@@ -113,8 +119,10 @@ impl Receiver {
         from: MemberId,
         step: impl FnOnce(&mut Incoming) -> io::Result<T>,
     ) -> io::Result<T> {
-        let mut current = self.incoming.lock();
-        let Some((_, incoming)) = current.as_mut().filter(|(sender, _)| *sender == from) else {
+        let mut current = self.transfer.lock();
+        let Some(Transfer { incoming, .. }) =
+            current.as_mut().filter(|transfer| transfer.from == from)
+        else {
             return Err(invalid("chunk without a transfer"));
         };
         self.was_used.store(true, Ordering::Relaxed);
