@@ -157,8 +157,13 @@ pub(crate) struct Reader<'a> {
     /// Offset of the first chunk in the file.
     start: u64,
     plain_bytes: u64,
-    /// The chunk that was read last, and its index.
-    current: RefCell<Option<(u64, Vec<u8>)>>,
+    /// The chunk that was read last.
+    current: RefCell<Option<Decrypted>>,
+}
+
+struct Decrypted {
+    index: u64,
+    chunk: Vec<u8>,
 }
 
 impl<'a> Reader<'a> {
@@ -183,7 +188,7 @@ impl<'a> Reader<'a> {
             let index = offset / CHUNK as u64;
             let within = (offset % CHUNK as u64) as usize;
             let chunk = match current.take() {
-                Some((held, chunk)) if held == index => chunk,
+                Some(held) if held.index == index => held.chunk,
                 _ => self.chunk(index)?,
             };
 
@@ -191,7 +196,7 @@ impl<'a> Reader<'a> {
             now.copy_from_slice(&chunk[within..within + now.len()]);
             offset += now.len() as u64;
             buffer = later;
-            *current = Some((index, chunk));
+            *current = Some(Decrypted { index, chunk });
         }
         Ok(())
     }

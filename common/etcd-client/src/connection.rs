@@ -51,8 +51,14 @@ struct Route {
     endpoints: Vec<String>,
     /// The number of endpoints given up so far, which selects the current one.
     turn: AtomicUsize,
-    /// The open transport, with the turn in which it was opened.
-    open: Mutex<Option<(usize, Transport)>>,
+    open: Mutex<Option<Open>>,
+}
+
+#[derive(Clone)]
+struct Open {
+    /// The turn in which the transport was opened.
+    turn: usize,
+    transport: Transport,
 }
 
 #[derive(Clone)]
@@ -91,12 +97,12 @@ impl Connection {
 
 impl Route {
     /// Tries each endpoint once if there is no connection.
-    async fn transport(&self) -> Result<(usize, Transport)> {
+    async fn transport(&self) -> Result<Open> {
         let mut open = self.open.lock().await;
         let mut first_error = None;
         for _ in &self.endpoints {
             let turn = self.turn.load(Ordering::Relaxed);
-            if let Some(current) = open.as_ref().filter(|(opened, _)| *opened == turn) {
+            if let Some(current) = open.as_ref().filter(|open| open.turn == turn) {
                 return Ok(current.clone());
             }
 
@@ -104,7 +110,7 @@ impl Route {
             let connected =
                 timeout(CONNECT_TIMEOUT, Transport::connect(&self.access, endpoint)).await;
             match connected.unwrap_or_else(|_| Err(anyhow!("cannot reach {endpoint}: timed out"))) {
-                Ok(transport) => return Ok(open.insert((turn, transport)).clone()),
+                Ok(transport) => return Ok(open.insert(Open { turn, transport }).clone()),
                 Err(error) => first_error = first_error.or(Some(error)),
             }
             self.give_up(turn);
@@ -120,7 +126,7 @@ impl Route {
     }
 
     async fn call(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, Failure> {
-        let (turn, transport) = self
+        let Open { turn, transport } = self
             .transport()
             .await
             .map_err(|error| Status::unavailable(format!("{error:#}")))?;

@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tower::ServiceExt as _;
 use tower::util::BoxService;
 
-use crate::proxy::{Proxies, Proxy};
+use crate::proxy::{Login, Protocol, Proxies, Proxy};
 use crate::url::Endpoint;
 use crate::{BoxError, Io, basic, chain, send_once};
 
@@ -187,7 +187,7 @@ impl Connector {
         proxy: &Proxy,
         target: &Endpoint,
     ) -> Result<Box<dyn Io>, BoxError> {
-        if proxy.is_socks {
+        if proxy.protocol == Protocol::Socks5 {
             return socks_tunnel(stream, proxy, target).await;
         }
 
@@ -266,13 +266,13 @@ pub fn dial_error(authority: &str, error: &io::Error) -> String {
 impl Proxy {
     /// Plain HTTP is not tunnelled, because most proxies allow `CONNECT` only to the ports of TLS.
     pub(crate) fn forwards(&self, target: &Endpoint) -> bool {
-        !self.is_socks && !target.is_tls
+        self.protocol == Protocol::Http && !target.is_tls
     }
 
     pub(crate) fn authorization(&self) -> Option<String> {
         self.login
             .as_ref()
-            .map(|(username, password)| basic(username, password))
+            .map(|login| basic(&login.username, &login.password))
     }
 }
 
@@ -308,7 +308,7 @@ async fn socks_tunnel(
     });
 
     let mut socks = SocksV5::new(address(&proxy.endpoint)?, connected);
-    if let Some((username, password)) = proxy.login.clone() {
+    if let Some(Login { username, password }) = proxy.login.clone() {
         socks = socks.with_auth(username, password);
     }
     let destination = address(target)?;

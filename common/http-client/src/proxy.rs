@@ -24,9 +24,32 @@ pub struct Proxies {
 #[derive(Clone)]
 pub(crate) struct Proxy {
     pub(crate) endpoint: Endpoint,
-    pub(crate) is_socks: bool,
-    /// Username and password.
-    pub(crate) login: Option<(String, String)>,
+    pub(crate) protocol: Protocol,
+    pub(crate) login: Option<Login>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Http,
+    Socks5,
+}
+
+#[derive(Clone)]
+pub(crate) struct Login {
+    pub(crate) username: String,
+    pub(crate) password: String,
+}
+
+impl Login {
+    /// Reads `USER[:PASSWORD]` of a URL.
+    fn parse(text: &str) -> Self {
+        let (username, password) = text.split_once(':').unwrap_or((text, ""));
+        let decoded = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        Self {
+            username: decoded(username),
+            password: decoded(password),
+        }
+    }
 }
 
 /// Omits the login.
@@ -111,10 +134,10 @@ impl Proxy {
         const SYNTAX: &str = "expected [SCHEME://][USER:PASSWORD@]HOST[:PORT]";
 
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-        let (is_tls, is_socks, default_port) = match scheme.to_ascii_lowercase().as_str() {
-            "http" => (false, false, 80),
-            "https" => (true, false, 443),
-            "socks5" | "socks5h" => (false, true, 1080),
+        let (protocol, is_tls, default_port) = match scheme.to_ascii_lowercase().as_str() {
+            "http" => (Protocol::Http, false, 80),
+            "https" => (Protocol::Http, true, 443),
+            "socks5" | "socks5h" => (Protocol::Socks5, false, 1080),
             _ => return Err("the scheme must be http, https, socks5 or socks5h"),
         };
 
@@ -134,18 +157,14 @@ impl Proxy {
             .map_or(Ok(default_port), str::parse)
             .map_err(|_| SYNTAX)?;
 
-        let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let login = login.map(|login| login.split_once(':').unwrap_or((login, "")));
-        let login = login.map(|(username, password)| (decoded(username), decoded(password)));
-
         Ok(Self {
             endpoint: Endpoint {
                 is_tls,
                 host: host.to_ascii_lowercase(),
                 port,
             },
-            is_socks,
-            login,
+            protocol,
+            login: login.map(Login::parse),
         })
     }
 }

@@ -28,8 +28,14 @@ const HEADROOM: u32 = 2;
 pub(super) struct Pace {
     /// What the application has kept up with before the run.
     interval: Duration,
-    /// When the newest of the answered polls was sent, and how long it took.
-    newest: Option<(Duration, Duration)>,
+    newest: Option<AnsweredPoll>,
+}
+
+/// Polls are ordered by the time at which they were sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct AnsweredPoll {
+    sent: Duration,
+    latency: Duration,
 }
 
 impl Pace {
@@ -55,12 +61,12 @@ impl Pace {
 
     /// An application that slows down gets fewer polls. One that fails gets no more.
     pub(super) fn interval(&self) -> Duration {
-        let latency = self.newest.map(|(_, latency)| latency);
+        let latency = self.newest.map(|poll| poll.latency);
         self.interval.max(latency.unwrap_or_default())
     }
 
     pub(super) fn note_answer(&mut self, sent: Duration, latency: Duration) {
-        self.newest = self.newest.max(Some((sent, latency)));
+        self.newest = self.newest.max(Some(AnsweredPoll { sent, latency }));
     }
 }
 

@@ -59,17 +59,25 @@ fn used_percent(member: &Member) -> u64 {
 
 struct Compactor {
     storage: Storage,
-    /// The revision to compact at next, and when it was the newest.
-    sample: Option<(Instant, i64)>,
+    /// Where to compact next.
+    sample: Option<Sample>,
     compacted: i64,
+}
+
+/// The newest revision at some time.
+struct Sample {
+    taken: Instant,
+    revision: i64,
 }
 
 impl Compactor {
     async fn tick(&mut self, retention: Duration) {
         let due = self
             .sample
-            .take_if(|(taken, _)| taken.elapsed() >= retention);
-        if let Some((_, revision)) = due.filter(|(_, revision)| *revision > self.compacted) {
+            .take_if(|sample| sample.taken.elapsed() >= retention);
+        if let Some(Sample { revision, .. }) = due
+            && revision > self.compacted
+        {
             match self.storage.compact(revision).await {
                 Ok(()) => self.compacted = revision,
                 Err(failure) => tracing::debug!(%failure, "cannot compact the store"),
@@ -77,12 +85,10 @@ impl Compactor {
         }
 
         if self.sample.is_none() {
-            self.sample = self
-                .storage
-                .revision()
-                .await
-                .ok()
-                .map(|revision| (Instant::now(), revision));
+            self.sample = self.storage.revision().await.ok().map(|revision| Sample {
+                taken: Instant::now(),
+                revision,
+            });
         }
     }
 }

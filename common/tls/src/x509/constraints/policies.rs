@@ -17,11 +17,17 @@ type Policy<'a> = &'a [u8];
 #[derive(Debug, Default)]
 pub(crate) struct Policies<'a> {
     asserted: BTreeSet<Policy<'a>>,
-    /// Each mapping leads from the issuer's policy to the subject's.
-    mappings: Vec<(Policy<'a>, Policy<'a>)>,
+    mappings: Vec<Mapping<'a>>,
     require_explicit: Option<usize>,
     inhibit_mapping: Option<usize>,
     inhibit_any: Option<usize>,
+}
+
+/// Declares that a policy of the subject stands for one of the issuer.
+#[derive(Debug)]
+struct Mapping<'a> {
+    issuer: Policy<'a>,
+    subject: Policy<'a>,
 }
 
 impl<'a> Policies<'a> {
@@ -34,7 +40,10 @@ impl<'a> Policies<'a> {
     pub(super) fn read_mappings(&mut self, value: &'a [u8]) -> Option<()> {
         self.mappings = Reader::inside(value, SEQUENCE)?.each(|list| {
             let mut pair = list.enter(SEQUENCE)?;
-            Some((pair.content(OID)?, pair.content(OID)?))
+            Some(Mapping {
+                issuer: pair.content(OID)?,
+                subject: pair.content(OID)?,
+            })
         })?;
         Some(())
     }
@@ -68,14 +77,14 @@ impl<'a> Policies<'a> {
     /// The policies that this authority expects of the next certificate.
     fn map(&self, valid: &BTreeSet<Policy<'a>>, may_map: bool) -> BTreeSet<Policy<'a>> {
         let mut expected = valid.clone();
-        for (from, _) in &self.mappings {
-            expected.remove(from);
+        for mapping in &self.mappings {
+            expected.remove(mapping.issuer);
         }
 
         if may_map {
             let holds = |from| valid.contains(from) || valid.contains(ANY_POLICY);
-            let mappings = self.mappings.iter().filter(|(from, _)| holds(*from));
-            expected.extend(mappings.map(|(_, to)| *to));
+            let mappings = self.mappings.iter().filter(|mapping| holds(mapping.issuer));
+            expected.extend(mappings.map(|mapping| mapping.subject));
         }
         expected
     }
@@ -95,7 +104,8 @@ pub(crate) fn policies_allow<'a>(
 
     for (policies, is_self_issued) in intermediates {
         let may_map = inhibit_mapping > 0;
-        let maps_any = |(from, to): &(Policy<'_>, Policy<'_>)| [*from, *to].contains(&ANY_POLICY);
+        let maps_any =
+            |mapping: &Mapping<'_>| [mapping.issuer, mapping.subject].contains(&ANY_POLICY);
         do_all_assert &= !policies.asserted.is_empty();
         if do_all_assert && may_map && policies.mappings.iter().any(maps_any) {
             return false;
