@@ -1,6 +1,6 @@
 """Runs the add-ons that people install first, each with its own RBAC, before and after a change of leader.
 
-`cargo xtask add-ons` starts it. Afterwards it prints the errors in the add-ons' logs, for a reader to judge.
+`cargo xtask suite add-ons` starts it. Afterwards it prints the errors in the add-ons' logs, for a reader to judge.
 """
 
 import argparse
@@ -65,7 +65,7 @@ ERROR = re.compile(r'^E\d{4} |level"?[=:]"?error|\bERR\b|\[ERROR\]', re.IGNORECA
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="cargo xtask add-ons", description=__doc__.split(".")[0])
+    parser = argparse.ArgumentParser(prog="cargo xtask suite add-ons", description=__doc__.split(".")[0])
     parser.add_argument("--program", type=Path, required=True, help="test this build of kontiki")
     parser.add_argument("--cache", type=Path, required=True, help="keep the programs and images here")
     names = [kind.__name__ for setup in SETUPS for kind in setup.kinds]

@@ -1,6 +1,6 @@
 """Compares what webhooks and policies see and do on Kubernetes and on Kontiki.
 
-`cargo xtask admission-test` starts it. known_differences.txt lists what may differ.
+`cargo xtask suite admission-test` starts it. known_differences.txt lists what may differ.
 """
 
 import argparse
@@ -32,7 +32,7 @@ VOLATILE = {
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="cargo xtask admission-test", description=__doc__.split(".")[0])
+    parser = argparse.ArgumentParser(prog="cargo xtask suite admission-test", description=__doc__.split(".")[0])
     parser.add_argument("--program", type=Path, required=True, help="test this build of kontiki")
     parser.add_argument("--part", choices=PARTS, action="append", help="run only this part; repeatable")
     parser.add_argument("--keep", type=Path, help="keep the observations here, and reuse those of Kubernetes")

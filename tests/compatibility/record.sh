@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Records data directories that PROGRAM writes, and what it answers about them. `cargo xtask fixtures` runs it as root.
+# Records data directories that PROGRAM writes, and what it answers about them.
+# `cargo xtask generate fixtures` runs it as root.
 #
 # usage: record.sh FORMAT PROGRAM [FOLDER]
 #

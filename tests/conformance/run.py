@@ -1,4 +1,4 @@
-"""Runs Kubernetes' own e2e suite against a new cluster. `cargo xtask conformance` starts it."""
+"""Runs Kubernetes' own e2e suite against a new cluster. `cargo xtask suite conformance` starts it."""
 
 import argparse
 import os
@@ -39,7 +39,7 @@ PARALLEL_SPECS = 14
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="cargo xtask conformance", description=__doc__.split(".")[0])
+    parser = argparse.ArgumentParser(prog="cargo xtask suite conformance", description=__doc__.split(".")[0])
     parser.add_argument("focus", nargs="?", default="", help="a regular expression that selects specs by name")
     other = parser.add_mutually_exclusive_group()
     other.add_argument("--beyond", action="store_true", help="run the further specs of five groups instead")

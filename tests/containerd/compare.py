@@ -1,6 +1,6 @@
 """Runs the images of images.py under containerd with runc and as pods, and compares what they print.
 
-`cargo xtask containerd-test` starts it with the path of kontiki, as the first process of new namespaces.
+`cargo xtask suite containerd-test` starts it with the path of kontiki, as the first process of new namespaces.
 """
 
 import contextlib
@@ -28,7 +28,7 @@ ISOLATE = "mount -t tmpfs tmpfs /run" + dead_end("192.0.2.10")
 
 def main(kontiki):
     if os.getpid() != 1:
-        sys.exit("run this with `cargo xtask containerd-test`")
+        sys.exit("run this with `cargo xtask suite containerd-test`")
     seed = int(os.environ.get("KONTIKI_SEED", random.getrandbits(32)))
     print(f"KONTIKI_SEED={seed}", flush=True)
     count = int(os.environ.get("KONTIKI_IMAGES", "60"))

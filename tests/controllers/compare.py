@@ -1,6 +1,6 @@
 """Plays generated stories on Kubernetes' control plane and on Kontiki, and compares the objects after each step.
 
-`cargo xtask controller-test` starts it. allowed.py and excuses.py list what may differ.
+`cargo xtask suite controller-test` starts it. allowed.py and excuses.py list what may differ.
 """
 
 import argparse
@@ -31,7 +31,7 @@ DIFFER = "differ"
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="cargo xtask controller-test", description=__doc__.split(".")[0])
+    parser = argparse.ArgumentParser(prog="cargo xtask suite controller-test", description=__doc__.split(".")[0])
     parser.add_argument("--program", type=Path, required=True, help="test this build of kontiki")
     parser.add_argument("--count", type=int, default=500, help="how many stories")
     parser.add_argument(

@@ -28,7 +28,7 @@ def read():
     lines = [json.loads(line) for line in FILE.read_text().splitlines()]
     told = [[story["namespace"], step["say"]] for story in STORIES for step in story["steps"]]
     if [line[:2] for line in lines] != told:
-        sys.exit("the stories have changed; run `cargo xtask controller-test --record`")
+        sys.exit("the stories have changed; run `cargo xtask suite controller-test --record`")
 
     states = defaultdict(list)
     for namespace, _, entries in lines:

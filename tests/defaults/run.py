@@ -1,4 +1,7 @@
-"""Compares inventory.txt with the names in Kubernetes' source, and with the manual. See `cargo xtask defaults`."""
+"""Compares inventory.txt with the names in Kubernetes' source, and with the manual.
+
+`cargo xtask suite defaults` starts it.
+"""
 
 import sys
 import tempfile

@@ -1,4 +1,4 @@
-"""Runs Kubernetes' integration tests against Kontiki. `cargo xtask integration` starts it."""
+"""Runs Kubernetes' integration tests against Kontiki. `cargo xtask suite integration` starts it."""
 
 import argparse
 import re
@@ -46,7 +46,7 @@ class Test:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="cargo xtask integration", description=__doc__.split(".")[0])
+    parser = argparse.ArgumentParser(prog="cargo xtask suite integration", description=__doc__.split(".")[0])
     parser.add_argument("packages", nargs="*", help="below upstream's test/integration, or apiextensions[/…]")
     parser.add_argument("--tests", type=re.compile, default="", help="a regular expression that selects tests by name")
     parser.add_argument("--jobs", type=int, default=4, help="how many tests run at once")

@@ -1,6 +1,6 @@
 """Moves a real, upgraded kubeadm cluster to Kontiki under load, grows it, and moves out again.
 
-`cargo xtask kubeadm-test` starts it. The stages build on each other, so the first failure ends the run.
+`cargo xtask suite kubeadm-test` starts it. The stages build on each other, so the first failure ends the run.
 """
 
 import argparse
@@ -43,7 +43,7 @@ LOGS = ["kubelet", "import", "kontiki", "kube-apiserver"]
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="cargo xtask kubeadm-test", description=__doc__.split(".")[0])
+    parser = argparse.ArgumentParser(prog="cargo xtask suite kubeadm-test", description=__doc__.split(".")[0])
     parser.add_argument("program", type=Path, help="test this build of kontiki")
     parser.add_argument("--large", action="store_true", help="also run the stage `large`, which needs a release build")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the machines in DIR, or use those there")

@@ -1,6 +1,6 @@
 """Runs generated pods under a kubelet with containerd and runc, and under Kontiki, and compares what can be seen.
 
-`cargo xtask pod-test` starts it.
+`cargo xtask suite pod-test` starts it.
 """
 
 import argparse
@@ -27,7 +27,7 @@ EXCUSED_SHARE_MAX = 0.3
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="cargo xtask pod-test", description=__doc__.split(".")[0])
+    parser = argparse.ArgumentParser(prog="cargo xtask suite pod-test", description=__doc__.split(".")[0])
     parser.add_argument("--program", type=Path, required=True, help="test this build of kontiki")
     parser.add_argument("--count", type=int, default=300, help="how many pods")
     parser.add_argument("--scenarios", type=int, default=12, help="how many scenarios of full nodes and pressure")

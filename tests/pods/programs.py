@@ -1,6 +1,6 @@
 """Runs real programs in pods, each from Debian's packages and with a manifest like those of its users.
 
-`cargo xtask program-test` starts it. programs.yaml has the manifests.
+`cargo xtask suite program-test` starts it. programs.yaml has the manifests.
 """
 
 import argparse
@@ -27,7 +27,7 @@ TIMEOUT_S = 90
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="cargo xtask program-test", description=__doc__.split(".")[0])
+    parser = argparse.ArgumentParser(prog="cargo xtask suite program-test", description=__doc__.split(".")[0])
     parser.add_argument("--program", type=Path, required=True, help="test this build of kontiki")
     parser.add_argument("--cache", type=Path, required=True, help="keep the image here")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Backups against a real S3 server. `cargo xtask s3-test` runs it in namespaces without a way out.
+# Backups against a real S3 server. `cargo xtask suite s3-test` runs it in namespaces without a way out.
 # usage: seaweedfs.sh KONTIKI      Needs weed, kubectl and ip on PATH.
 set -euo pipefail
 kontiki=$(readlink -f "$1")

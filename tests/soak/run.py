@@ -1,6 +1,6 @@
 """Churns pods and custom resources on a cluster under faults, and fails if its use of any resource grows.
 
-`cargo xtask soak` starts it in new network and mount namespaces.
+`cargo xtask suite soak` starts it in new network and mount namespaces.
 """
 
 import argparse
@@ -26,7 +26,7 @@ MINUTES_MIN = 36
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="cargo xtask soak", description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(prog="cargo xtask suite soak", description=__doc__.splitlines()[0])
     parser.add_argument("--minutes", type=int, default=MINUTES_MIN, help="each has one fault and one measurement")
     parser.add_argument("--program", type=Path, required=True, help="test this build of kontiki")
     parser.add_argument("--out", type=Path, required=True, help="the directory for measurements and logs")

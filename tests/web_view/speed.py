@@ -1,6 +1,6 @@
 """Measures how soon each page of the web view is painted, and how soon it shows a change.
 
-`cargo xtask view-speed` starts it in a new network namespace, with the program.
+`cargo xtask speed view` starts it in a new network namespace, with the program.
 """
 
 import itertools

@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Writes requests to `generated/`, from the objects in `kinds/`. `cargo xtask oracle` runs it and adds upstream's answers.
+"""Writes requests to `generated/`, from the objects in `kinds/`.
+
+`cargo xtask generate oracle` runs it and adds upstream's answers.
 
 Needs PyYAML. Each file is a sequence for one kind in a namespace of its own, `{id}`. Mistakes are made systematically: every
 value of the full object is replaced, once in a POST of a name that is taken, which answers 409 if the object is valid and
