@@ -2,6 +2,7 @@
 //! member's.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use crate::io::offload::blocking;
 use crate::io::random::SystemRandom;
 use crate::io::time::sleep;
 use crate::limits::REBUILD_PAUSE;
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, WalMetrics};
 use crate::state::{OpenError, State, StateOptions};
 use crate::transport::Lane;
 use crate::transport::client::Clients;
@@ -141,9 +142,7 @@ enum Opened {
 }
 
 async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartError> {
-    let has_others = config.peers.len() > 1;
-    let dir = config.data_dir.join("member");
-    let options = WalOptions {
+    let wal_options = WalOptions {
         dir: config.log_dir(),
         owner: Owner {
             cluster: config.cluster_id.0,
@@ -165,72 +164,109 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
         write_buffer_bytes: config.tuning.write_buffer_bytes,
         ..StateOptions::default()
     };
-    let wal_metrics = metrics.wal.clone();
 
-    let open = move || -> Result<Opened, (PathBuf, String)> {
-        let at = |dir: &Path, error: &dyn std::fmt::Display| (dir.to_owned(), error.to_string());
+    let files = Files {
+        dir: config.data_dir.join("member"),
+        has_others: config.peers.len() > 1,
+        wal_options,
+        wal_metrics: metrics.wal.clone(),
+    };
+    blocking(move || files.open(state_options)).await
+}
+
+/// A member's log and state before they are opened.
+struct Files {
+    dir: PathBuf,
+    /// Whether there are members from which a damaged state could be fetched.
+    has_others: bool,
+    wal_options: WalOptions,
+    wal_metrics: WalMetrics,
+}
+
+impl Files {
+    fn open(&self, state_options: StateOptions) -> Result<Opened, StartError> {
         // Open the state first: its lock also protects the log from a second process.
-        let state_dir = dir.join("state");
-        let damaged = |reason: String| -> Result<Opened, (PathBuf, String)> {
-            let checkpoints = Checkpoints::open(dir.join("snapshots")).map_err(|e| at(&dir, &e))?;
-            Ok(Opened::Damaged {
-                reason,
-                checkpoints,
-            })
-        };
+        let state_dir = self.dir.join("state");
 
         // A single member has nobody to fetch from, and so tries its state despite the marker.
-        if has_others && let Some(reason) = engine::damage(&state_dir) {
-            return damaged(reason);
+        if self.has_others
+            && let Some(reason) = engine::damage(&state_dir)
+        {
+            return self.damaged(reason);
         }
         let state = match State::open(&state_dir, state_options) {
             Ok(state) => state,
-            Err(error) if has_others && error.is_damage() => return damaged(error.to_string()),
+            Err(error) if self.has_others && error.is_damage() => {
+                return self.damaged(error.to_string());
+            }
             Err(error) => {
                 if let OpenError::Io(error) = &error {
                     exit_if_full(error, &state_dir, "the state database");
                 }
-                return Err(at(&state_dir, &error));
+                return Err(unusable(&state_dir, &error));
             }
         };
 
-        let wal = Wal::open_measured(disk(), &SystemRandom, options.clone(), wal_metrics);
-        let wal = wal.map_err(|error| {
-            if let wal::OpenError::Io(error) = &error {
-                exit_if_full(error, &options.dir, "the log");
-            }
-            at(&options.dir, &error)
-        })?;
+        let wal = self.open_wal()?;
 
         // Entries between the state and the log are gone, so no replay can bring the state up to
         // date.
         let (purged, _) = wal.reader().bounds();
-        if let Some(purged) =
-            purged.filter(|purged| has_others && purged.index > state.applied().index.0)
+        if self.has_others
+            && let Some(purged) = purged
+            && purged.index > state.applied().index.0
         {
-            let reason = format!(
+            return self.damaged(format!(
                 "the state ends at entry {}, but the log begins after {}",
                 state.applied().index,
                 purged.index
-            );
-            return damaged(reason);
+            ));
         }
 
-        if let Some(applied) = Mark::decode(state.applied())
-            .map_err(|e| at(&state_dir, &e))?
-            .last
-        {
+        let mark = Mark::decode(state.applied()).map_err(|error| unusable(&state_dir, &error))?;
+        if let Some(applied) = mark.last {
             drop_superseded(&wal, applied);
         }
 
-        let checkpoints = Checkpoints::open(dir.join("snapshots")).map_err(|e| at(&dir, &e))?;
         Ok(Opened::Whole(Box::new(Recovered {
+            checkpoints: self.open_checkpoints()?,
             wal,
             state,
-            checkpoints,
         })))
-    };
+    }
 
-    let opened = blocking(open).await;
-    opened.map_err(|(dir, reason)| StartError::Data { dir, reason })
+    fn open_wal(&self) -> Result<Wal, StartError> {
+        let options = &self.wal_options;
+        let wal = Wal::open_measured(
+            disk(),
+            &SystemRandom,
+            options.clone(),
+            self.wal_metrics.clone(),
+        );
+
+        wal.map_err(|error| {
+            if let wal::OpenError::Io(error) = &error {
+                exit_if_full(error, &options.dir, "the log");
+            }
+            unusable(&options.dir, &error)
+        })
+    }
+
+    fn open_checkpoints(&self) -> Result<Checkpoints, StartError> {
+        Checkpoints::open(self.dir.join("snapshots")).map_err(|error| unusable(&self.dir, &error))
+    }
+
+    fn damaged(&self, reason: String) -> Result<Opened, StartError> {
+        Ok(Opened::Damaged {
+            reason,
+            checkpoints: self.open_checkpoints()?,
+        })
+    }
+}
+
+fn unusable(dir: &Path, error: &dyn Display) -> StartError {
+    StartError::Data {
+        dir: dir.to_owned(),
+        reason: error.to_string(),
+    }
 }
