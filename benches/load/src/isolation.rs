@@ -51,44 +51,44 @@ impl Isolation {
             }
         };
 
-        let site = |(number, ports): (usize, &[u16])| {
-            let link = match self {
-                Self::Networks(network) | Self::NetworksAndDisks(network) => Some(network.link()?),
-                Self::Shared | Self::Disks => None,
-            };
-            let own = dir.join(format!("m{number}"));
-            let disk = match self {
-                Self::Disks | Self::NetworksAndDisks(_) => {
-                    Some(Disk::mount(&own.with_extension("ext4"), &own)?)
-                }
-                Self::Shared | Self::Networks(_) => None,
-            };
-
-            // Not the root of the filesystem: etcd requires an empty directory, and `lost+found` is
-            // there.
-            let data_dir = if disk.is_some() {
-                own.join("data")
-            } else {
-                own
-            };
-            let address = link
-                .as_ref()
-                .map_or(Ipv4Addr::LOCALHOST, |link| link.address);
-            let at = |port: u16| SocketAddr::from((address, port));
-            Ok(Site {
-                clients: at(ports[0]),
-                peers: at(ports[1]),
-                api: at(ports[2]),
-                data_dir,
-                link,
-                disk,
-            })
-        };
-        ports
-            .chunks(PORTS_PER_MEMBER)
-            .enumerate()
-            .map(site)
+        let members = ports.chunks(PORTS_PER_MEMBER).enumerate();
+        members
+            .map(|(number, ports)| self.site(dir.join(format!("m{number}")), ports))
             .collect()
+    }
+
+    /// Sets up one member in its `own` directory.
+    fn site(&mut self, own: PathBuf, ports: &[u16]) -> Result<Site> {
+        let link = match self {
+            Self::Networks(network) | Self::NetworksAndDisks(network) => Some(network.link()?),
+            Self::Shared | Self::Disks => None,
+        };
+        let disk = match self {
+            Self::Disks | Self::NetworksAndDisks(_) => {
+                Some(Disk::mount(&own.with_extension("ext4"), &own)?)
+            }
+            Self::Shared | Self::Networks(_) => None,
+        };
+
+        // Not the root of the filesystem: etcd requires an empty directory, and `lost+found` is
+        // there.
+        let data_dir = if disk.is_some() {
+            own.join("data")
+        } else {
+            own
+        };
+        let address = link
+            .as_ref()
+            .map_or(Ipv4Addr::LOCALHOST, |link| link.address);
+        let at = |port: u16| SocketAddr::from((address, port));
+        Ok(Site {
+            clients: at(ports[0]),
+            peers: at(ports[1]),
+            api: at(ports[2]),
+            data_dir,
+            link,
+            disk,
+        })
     }
 }
 

@@ -147,38 +147,7 @@ pub(crate) fn print_failovers(trials: &[Trial]) {
     let mut names: Vec<&str> = trials.iter().map(|trial| &*trial.server).collect();
     names.sort_unstable();
     names.dedup();
-    let row = |name: &str| {
-        let own: Vec<&Trial> = trials.iter().filter(|trial| trial.server == name).collect();
-        let gaps = |of: fn(&Trial) -> u64| {
-            let gaps: Vec<f64> = own.iter().map(|trial| of(trial) as f64).collect();
-            [median(&gaps), gaps.iter().copied().fold(0.0, f64::max)].map(time)
-        };
-        let sum = |of: fn(&Trial) -> usize| own.iter().map(|trial| of(trial)).sum::<usize>();
-
-        let [gap, longest_gap] = gaps(|trial| trial.gap_us);
-        let [watch_gap, longest_watch_gap] = gaps(|trial| trial.watch_gap_us);
-        let harm = format!(
-            "{} errors, {} writes lost, {} events lost, {} duplicated",
-            sum(|trial| trial.errors),
-            sum(|trial| trial.lost_writes),
-            sum(|trial| trial.lost_events),
-            sum(|trial| trial.doubled_events)
-        );
-        let leaders = format!(
-            "{} of {}",
-            sum(|trial| usize::from(trial.new_leader)),
-            own.len()
-        );
-        [
-            name.to_owned(),
-            leaders,
-            gap,
-            longest_gap,
-            watch_gap,
-            longest_watch_gap,
-            harm,
-        ]
-    };
+    let row = |name| failover_row(name, trials);
 
     let titles = [
         "",
@@ -194,4 +163,38 @@ pub(crate) fn print_failovers(trials: &[Trial]) {
         "{}",
         columns([titles].into_iter().chain(names.into_iter().map(row)), 1..6)
     );
+}
+
+/// Sums up the trials of the server `name`.
+fn failover_row(name: &str, trials: &[Trial]) -> [String; 7] {
+    let own: Vec<&Trial> = trials.iter().filter(|trial| trial.server == name).collect();
+    let gaps = |of: fn(&Trial) -> u64| {
+        let gaps: Vec<f64> = own.iter().map(|trial| of(trial) as f64).collect();
+        [median(&gaps), gaps.iter().copied().fold(0.0, f64::max)].map(time)
+    };
+    let sum = |of: fn(&Trial) -> usize| own.iter().map(|trial| of(trial)).sum::<usize>();
+
+    let [gap, longest_gap] = gaps(|trial| trial.gap_us);
+    let [watch_gap, longest_watch_gap] = gaps(|trial| trial.watch_gap_us);
+    let harm = format!(
+        "{} errors, {} writes lost, {} events lost, {} duplicated",
+        sum(|trial| trial.errors),
+        sum(|trial| trial.lost_writes),
+        sum(|trial| trial.lost_events),
+        sum(|trial| trial.doubled_events)
+    );
+    let leaders = format!(
+        "{} of {}",
+        sum(|trial| usize::from(trial.new_leader)),
+        own.len()
+    );
+    [
+        name.to_owned(),
+        leaders,
+        gap,
+        longest_gap,
+        watch_gap,
+        longest_watch_gap,
+        harm,
+    ]
 }

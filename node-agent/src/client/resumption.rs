@@ -27,37 +27,41 @@ const GONE: &str = concat!(
     "\n"
 );
 
+/// When the last request that succeeded was sent.
+type LastSuccess = Arc<Mutex<Option<Instant>>>;
+
 /// A client for the lists and watches of a single watcher.
 pub(super) fn for_watcher(client: &Client) -> Client {
     let client = client.clone();
-    // When the last request that succeeded was sent.
-    let last = Arc::new(Mutex::new(None::<Instant>));
+    let last = LastSuccess::default();
 
-    let send = move |request: Request<Body>| {
-        let client = client.clone();
-        let last = last.clone();
-        async move {
-            let sent = Instant::now();
-            let response = client.send(request).await?;
+    let service = tower::service_fn(move |request| send(client.clone(), last.clone(), request));
+    Client::new(service, "default")
+}
 
-            let silence = last.lock().map(|last| last.elapsed());
-            if history_age(&response)
-                .zip(silence)
-                .is_some_and(|(age, silence)| age < silence)
-            {
-                let gone = Full::new(Bytes::from_static(GONE.as_bytes()));
-                return Ok(Response::new(
-                    gone.map_err(|never| match never {}).boxed_unsync(),
-                ));
-            }
+async fn send(
+    client: Client,
+    last: LastSuccess,
+    request: Request<Body>,
+) -> Result<Response<UnsyncBoxBody<Bytes, kube::Error>>, kube::Error> {
+    let sent = Instant::now();
+    let response = client.send(request).await?;
 
-            if response.status().is_success() {
-                *last.lock() = Some(sent);
-            }
-            Ok::<_, kube::Error>(response.map(expire_if_too_large))
-        }
-    };
-    Client::new(tower::service_fn(send), "default")
+    let silence = last.lock().map(|last| last.elapsed());
+    if history_age(&response)
+        .zip(silence)
+        .is_some_and(|(age, silence)| age < silence)
+    {
+        let gone = Full::new(Bytes::from_static(GONE.as_bytes()));
+        return Ok(Response::new(
+            gone.map_err(|never| match never {}).boxed_unsync(),
+        ));
+    }
+
+    if response.status().is_success() {
+        *last.lock() = Some(sent);
+    }
+    Ok(response.map(expire_if_too_large))
 }
 
 fn history_age(response: &Response<Body>) -> Option<Duration> {

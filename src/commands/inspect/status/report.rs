@@ -150,51 +150,56 @@ impl Member {
             .filter_map(SurveyedMember::overview)
             .map(|overview| overview.committed.0)
             .max();
-        let row = |one: &SurveyedMember| {
-            let listed = &one.member;
-            let overview = one.overview();
-            let is_voter = newest(asked).map_or(!listed.name.is_empty(), |newest| {
-                newest.voters.contains(&listed.id)
-            });
-            let is_followed = newest(asked).is_some_and(|newest| newest.leader == Some(listed.id));
-            let state = match overview {
-                _ if listed.name.is_empty() => MemberState::Unstarted,
-                _ if !one.is_up() => MemberState::Down,
-                _ if !is_voter => MemberState::Learner,
-                _ if is_followed => MemberState::Leader,
-                Some(_) => MemberState::Follower,
-                None if newest(asked).is_some() => MemberState::Follower,
-                None => MemberState::Up,
-            };
-            let release =
-                overview.map_or_else(|| OLDER.to_owned(), |overview| Note::of(overview).release);
+        asked
+            .iter()
+            .map(|one| Self::of(one, asked, committed))
+            .collect()
+    }
 
-            Self {
-                name: listed.name.clone(),
-                id: listed.id.to_string(),
-                peer_urls: listed.peer_urls.clone(),
-                state,
-                is_voter,
-                is_up: one.is_up(),
-                is_stalled: one.stall.is_some(),
-                is_followed,
-                silence: match one.answer {
-                    Answer::Silent(silence, _) => Some(silence),
-                    Answer::Restored => Some(Silence::Foreign),
-                    Answer::Overview(_) | Answer::Older => None,
-                },
-                lag: overview
-                    .zip(committed)
-                    .map(|(overview, committed)| committed.saturating_sub(overview.applied.0)),
-                term: overview.and_then(|overview| overview.term),
-                release: Some(release).filter(|release| one.is_up() && !release.is_empty()),
-                data_format: overview.map(|overview| overview.format),
-                database_bytes: overview.map(|overview| overview.size_bytes),
-                quota_bytes: overview.and_then(|overview| overview.quota_bytes),
-                usage: overview.map(|overview| overview.usage.clone()),
-            }
+    /// `committed` is the highest commit index that any of the `asked` members has reported.
+    fn of(one: &SurveyedMember, asked: &[SurveyedMember], committed: Option<u64>) -> Self {
+        let listed = &one.member;
+        let overview = one.overview();
+        let is_voter = newest(asked).map_or(!listed.name.is_empty(), |newest| {
+            newest.voters.contains(&listed.id)
+        });
+        let is_followed = newest(asked).is_some_and(|newest| newest.leader == Some(listed.id));
+        let state = match overview {
+            _ if listed.name.is_empty() => MemberState::Unstarted,
+            _ if !one.is_up() => MemberState::Down,
+            _ if !is_voter => MemberState::Learner,
+            _ if is_followed => MemberState::Leader,
+            Some(_) => MemberState::Follower,
+            None if newest(asked).is_some() => MemberState::Follower,
+            None => MemberState::Up,
         };
-        asked.iter().map(row).collect()
+        let release =
+            overview.map_or_else(|| OLDER.to_owned(), |overview| Note::of(overview).release);
+
+        Self {
+            name: listed.name.clone(),
+            id: listed.id.to_string(),
+            peer_urls: listed.peer_urls.clone(),
+            state,
+            is_voter,
+            is_up: one.is_up(),
+            is_stalled: one.stall.is_some(),
+            is_followed,
+            silence: match one.answer {
+                Answer::Silent(silence, _) => Some(silence),
+                Answer::Restored => Some(Silence::Foreign),
+                Answer::Overview(_) | Answer::Older => None,
+            },
+            lag: overview
+                .zip(committed)
+                .map(|(overview, committed)| committed.saturating_sub(overview.applied.0)),
+            term: overview.and_then(|overview| overview.term),
+            release: Some(release).filter(|release| one.is_up() && !release.is_empty()),
+            data_format: overview.map(|overview| overview.format),
+            database_bytes: overview.map(|overview| overview.size_bytes),
+            quota_bytes: overview.and_then(|overview| overview.quota_bytes),
+            usage: overview.map(|overview| overview.usage.clone()),
+        }
     }
 
     pub fn counts_for_quorum(&self) -> bool {
