@@ -6,6 +6,7 @@
 mod authenticator;
 pub mod certificate;
 pub mod configuration;
+mod jose;
 pub mod jwks;
 pub mod provider;
 pub mod revoked;

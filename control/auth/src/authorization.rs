@@ -13,9 +13,11 @@ pub mod node;
 pub mod rbac;
 pub mod review;
 mod roles;
+mod verb;
 
 #[doc(hidden)]
 pub use self::authorize::testing;
 pub use self::authorize::{Attributes, Decision, ResourceRequest, authorize, denial};
 pub use self::escalation::RoleEscalation;
 pub use self::impersonation::{Constrained, Impersonation, impersonation};
+pub use self::verb::Verb;

@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_schema::typed::{self, core_v1};
 use rand::Rng;
+use serde::Serialize;
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq as _;
 
@@ -73,6 +74,20 @@ impl fmt::Debug for JoinToken {
 )]
 pub struct Malformed;
 
+/// The `stringData` of a token's Secret.
+#[derive(Serialize)]
+#[serde(rename_all = "kebab-case")]
+struct SecretData<'a> {
+    token_id: &'a str,
+    token_secret: &'a str,
+    usage_bootstrap_authentication: &'static str,
+    auth_extra_groups: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expiration: Option<String>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    description: &'a str,
+}
+
 impl JoinToken {
     /// Creates a token for the cluster with this CA fingerprint.
     pub fn create(authority: Fingerprint, random: &mut impl Rng) -> Self {
@@ -109,18 +124,14 @@ impl JoinToken {
             Role::Agent => AGENT_GROUP,
             Role::Server => SERVER_GROUP,
         };
-        let mut data = json!({
-            "token-id": self.id,
-            "token-secret": self.secret,
-            "usage-bootstrap-authentication": "true",
-            "auth-extra-groups": group,
-        });
-        if let Some(expires) = expires {
-            data["expiration"] = kontiki_kinds::time::format(expires).into();
-        }
-        if !description.is_empty() {
-            data["description"] = description.into();
-        }
+        let data = SecretData {
+            token_id: &self.id,
+            token_secret: &self.secret,
+            usage_bootstrap_authentication: "true",
+            auth_extra_groups: group,
+            expiration: expires.map(kontiki_kinds::time::format),
+            description,
+        };
 
         json!({
             "apiVersion": "v1",

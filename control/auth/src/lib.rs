@@ -13,6 +13,7 @@
 )]
 
 pub mod admission;
+mod apiserver_config;
 pub mod authentication;
 pub mod authorization;
 pub mod join_token;

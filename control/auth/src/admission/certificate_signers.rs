@@ -5,7 +5,7 @@
 use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
 use kontiki_kinds::catalog::json_fields::text;
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::certificates_v1::CertificateSigningRequest;
+use kontiki_schema::typed::certificates_v1::{CertificateSigningRequest, PodCertificateRequest};
 use serde_json::Value;
 
 use crate::authorization;
@@ -60,7 +60,9 @@ impl Plugin for CertificateSigning {
         match updated(write, "status") {
             Some(old) if !is_same(old) => require(write, old, "sign", view),
             Some(old)
-                if write.kind.resource == POD_REQUESTS && old["status"] != object["status"] =>
+                if write.kind.resource == POD_REQUESTS
+                    && PodCertificateRequest::of(old).status()
+                        != PodCertificateRequest::of(object).status() =>
             {
                 require(write, old, "sign", view)
             }

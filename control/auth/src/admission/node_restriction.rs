@@ -18,6 +18,7 @@ use kontiki_schema::typed::{
 };
 use serde_json::{Map, Value, json};
 
+use crate::authentication::token::BoundKind;
 use crate::authentication::token_request::{account_mismatch, uid_mismatch};
 use crate::authentication::user::{node_name, of_node};
 use crate::authorization::node::{LEASES, NoPods, first_reference};
@@ -27,11 +28,33 @@ use crate::authorization::{self, Decision, ResourceRequest, authorize};
 const FOREIGN_LEASE: &str = "can only access node lease with the same name as the requesting node";
 const FOREIGN_SLICE: &str =
     "can only access ResourceSlice with the same NodeName as the requesting node";
-const CLAIM_STATUSES: [&str; 3] = [
-    "resourceClaimStatuses",
-    "extendedResourceClaimStatus",
-    "nodeAllocatableResourceClaimStatuses",
-];
+
+/// The resources of which an agent may write only some objects, or some fields.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Restricted {
+    Pod,
+    Node,
+    CsiNode,
+    Lease,
+    VolumeClaim,
+    ResourceSlice,
+    SigningRequest,
+}
+
+impl Restricted {
+    fn of(kind: &Kind) -> Option<Self> {
+        Some(match (kind.group.as_str(), kind.resource.as_str()) {
+            ("", "pods") => Self::Pod,
+            ("", "nodes") => Self::Node,
+            ("storage.k8s.io", "csinodes") => Self::CsiNode,
+            ("coordination.k8s.io", "leases") => Self::Lease,
+            ("", "persistentvolumeclaims") => Self::VolumeClaim,
+            ("resource.k8s.io", "resourceslices") => Self::ResourceSlice,
+            ("certificates.k8s.io", "certificatesigningrequests") => Self::SigningRequest,
+            _ => return None,
+        })
+    }
+}
 
 /// The plugin for writes; token requests call [`check_token`].
 #[derive(Debug)]
@@ -55,7 +78,7 @@ impl Plugin for NodeRestriction {
             ..
         } = *write;
         if node_name(user).is_some()
-            && (kind.group.as_str(), kind.resource.as_str()) == ("", "nodes")
+            && Restricted::of(kind) == Some(Restricted::Node)
             && let Some(why) = rivalry::refusal(write.old.unwrap_or(&Value::Null), object, view)
         {
             return Err(write.forbidden(&why));
@@ -103,38 +126,43 @@ pub(crate) fn check_existing(
     let Some(node) = node_name(user) else {
         return Ok(());
     };
-    let is_own = match (kind.group.as_str(), kind.resource.as_str()) {
-        ("", "pods") => core_v1::Pod::of(old).spec().node_name() == node,
-        ("", "nodes") | ("storage.k8s.io", "csinodes") => typed::metadata(old).name() == node,
-        ("resource.k8s.io", "resourceslices") if operation == Operation::Delete => {
+    let is_own = match Restricted::of(kind) {
+        Some(Restricted::Pod) => core_v1::Pod::of(old).spec().node_name() == node,
+        Some(Restricted::Node | Restricted::CsiNode) => typed::metadata(old).name() == node,
+        Some(Restricted::ResourceSlice) if operation == Operation::Delete => {
             is_own_slice(node, old)
         }
-        ("coordination.k8s.io", "leases") => is_own_lease(node, old),
+        Some(Restricted::Lease) => is_own_lease(node, old),
         _ => true,
-    };
-
-    let why = || match (kind.resource.as_str(), operation) {
-        ("pods", Operation::Update) => {
-            format!(
-                "node \"{node}\" can only update pod status for pods with spec.nodeName set to itself"
-            )
-        }
-        ("pods", Operation::Delete) => {
-            format!("node \"{node}\" can only delete pods with spec.nodeName set to itself")
-        }
-        ("leases", _) => FOREIGN_LEASE.to_owned(),
-        ("resourceslices", _) => FOREIGN_SLICE.to_owned(),
-        _ => format!(
-            "node \"{node}\" is not allowed to modify {} \"{}\"",
-            &kind.singular,
-            typed::metadata(old).name()
-        ),
     };
 
     if is_own {
         Ok(())
     } else {
-        Err(forbidden(kind, old, &why()))
+        Err(forbidden(
+            kind,
+            old,
+            &foreign_object(node, kind, old, operation),
+        ))
+    }
+}
+
+/// Says that `old` belongs to another node.
+fn foreign_object(node: &str, kind: &Kind, old: &Value, operation: Operation) -> String {
+    match (Restricted::of(kind), operation) {
+        (Some(Restricted::Pod), Operation::Update) => format!(
+            "node \"{node}\" can only update pod status for pods with spec.nodeName set to itself"
+        ),
+        (Some(Restricted::Pod), Operation::Delete) => {
+            format!("node \"{node}\" can only delete pods with spec.nodeName set to itself")
+        }
+        (Some(Restricted::Lease), _) => FOREIGN_LEASE.to_owned(),
+        (Some(Restricted::ResourceSlice), _) => FOREIGN_SLICE.to_owned(),
+        _ => format!(
+            "node \"{node}\" is not allowed to modify {} \"{}\"",
+            &kind.singular,
+            typed::metadata(old).name()
+        ),
     }
 }
 
@@ -156,37 +184,33 @@ pub(crate) fn check_change(
     let new_node = core_v1::Node::of(new);
 
     let refuse = |why: &str| Err(forbidden(kind, old, &format!("node \"{node}\" {why}")));
-    match (kind.group.as_str(), kind.resource.as_str()) {
-        ("", "pods") if !changed_labels(old, new).is_empty() => {
+    match Restricted::of(kind) {
+        Some(Restricted::Pod) if !changed_labels(old, new).is_empty() => {
             refuse("cannot update labels through pod status")
         }
         // With them, a node could read the claims of other pods.
-        ("", "pods")
-            if CLAIM_STATUSES
-                .iter()
-                .any(|field| old["status"][field] != new["status"][field]) =>
-        {
+        Some(Restricted::Pod) if changes_claim_statuses(old, new) => {
             refuse("cannot update resource claim statuses")
         }
-        ("", "persistentvolumeclaims") if without_expansion(old) != without_expansion(new) => {
+        Some(Restricted::VolumeClaim) if without_expansion(old) != without_expansion(new) => {
             refuse(
                 "is not allowed to update fields other than status.quantity and status.conditions",
             )
         }
         // The garbage collector would delete the Node, which could then register without its taints
         // (CVE-2025-5187).
-        ("", "nodes")
+        Some(Restricted::Node)
             if old_node.metadata().owner_references() != new_node.metadata().owner_references() =>
         {
             refuse("is not allowed to modify ownerReferences")
         }
-        ("", "nodes") if old_node.spec().taints() != new_node.spec().taints() => {
+        Some(Restricted::Node) if old_node.spec().taints() != new_node.spec().taints() => {
             refuse("is not allowed to modify taints")
         }
-        ("", "nodes") if pod_ranges(old_node) != pod_ranges(new_node) => {
+        Some(Restricted::Node) if pod_ranges(old_node) != pod_ranges(new_node) => {
             Err(forbidden(kind, old, &chooses_pod_range(node)))
         }
-        ("", "nodes") => match forbidden_labels(old, new) {
+        Some(Restricted::Node) => match forbidden_labels(old, new) {
             Some(labels) => Err(forbidden(
                 kind,
                 old,
@@ -196,6 +220,16 @@ pub(crate) fn check_change(
         },
         _ => Ok(()),
     }
+}
+
+fn changes_claim_statuses(old: &Value, new: &Value) -> bool {
+    let old = core_v1::Pod::of(old).status();
+    let new = core_v1::Pod::of(new).status();
+
+    old.resource_claim_statuses() != new.resource_claim_statuses()
+        || old.extended_resource_claim_status() != new.extended_resource_claim_status()
+        || old.node_allocatable_resource_claim_statuses()
+            != new.node_allocatable_resource_claim_statuses()
 }
 
 /// What a node must leave alone in a claim.
@@ -226,21 +260,21 @@ pub(crate) fn check_new(
         return Ok(());
     };
 
-    match (kind.group.as_str(), kind.resource.as_str()) {
-        ("", "pods") => {
+    match Restricted::of(kind) {
+        Some(Restricted::Pod) => {
             match mirror_pod_error(node, core_v1::Pod::of(new), node_uid(node).as_deref()) {
                 Some(why) => Err(forbidden(kind, new, &why)),
                 None => Ok(()),
             }
         }
-        ("", "nodes") | ("storage.k8s.io", "csinodes") if typed::metadata(new).name() != node => {
+        Some(Restricted::Node | Restricted::CsiNode) if typed::metadata(new).name() != node => {
             let why = format!(
                 "node \"{node}\" is not allowed to modify node \"{}\"",
                 typed::metadata(new).name()
             );
             Err(forbidden(kind, new, &why))
         }
-        ("", "nodes")
+        Some(Restricted::Node)
             if pod_ranges(core_v1::Node::of(new))
                 != pod_ranges(core_v1::Node::of(&Value::Null)) =>
         {
@@ -248,12 +282,14 @@ pub(crate) fn check_new(
         }
         // An owner would take the Node away later, with any taints that an administrator has added
         // since.
-        ("", "nodes") if !typed::metadata(new).owner_references().is_empty() => Err(forbidden(
-            kind,
-            new,
-            &format!("node \"{node}\" is not allowed to set ownerReferences"),
-        )),
-        ("", "nodes") => match forbidden_labels(&Value::Null, new) {
+        Some(Restricted::Node) if !typed::metadata(new).owner_references().is_empty() => {
+            Err(forbidden(
+                kind,
+                new,
+                &format!("node \"{node}\" is not allowed to set ownerReferences"),
+            ))
+        }
+        Some(Restricted::Node) => match forbidden_labels(&Value::Null, new) {
             Some(labels) => {
                 let why =
                     format!("node \"{node}\" is not allowed to set the following labels: {labels}");
@@ -261,13 +297,13 @@ pub(crate) fn check_new(
             }
             None => Ok(()),
         },
-        ("resource.k8s.io", "resourceslices") if !is_own_slice(node, new) => {
+        Some(Restricted::ResourceSlice) if !is_own_slice(node, new) => {
             Err(forbidden(kind, new, FOREIGN_SLICE))
         }
-        ("coordination.k8s.io", "leases") if !is_own_lease(node, new) => {
+        Some(Restricted::Lease) if !is_own_lease(node, new) => {
             Err(forbidden(kind, new, FOREIGN_LEASE))
         }
-        ("certificates.k8s.io", "certificatesigningrequests")
+        Some(Restricted::SigningRequest)
             if !is_own_certificate(
                 node,
                 certificates_v1::CertificateSigningRequest::of(new).spec(),
@@ -418,7 +454,8 @@ fn token_error(
     driver_audiences: &[String],
 ) -> Option<String> {
     let reference = request.spec().bound_object_ref();
-    let is_pod = reference.kind() == "Pod" && reference.api_version() == "v1";
+    let is_pod = BoundKind::of_reference(reference.kind()) == Some(BoundKind::Pod)
+        && reference.api_version() == "v1";
     let pod = match pod {
         Some(pod) if is_pod => core_v1::Pod::of(pod),
         _ => return Some("node requested token not bound to a pod".to_owned()),

@@ -14,7 +14,7 @@ use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 
 use super::certificate::Certificate;
-use super::token::{Claims, Issuer, RequiredObject, SigningKey, legacy};
+use super::token::{BoundKind, Claims, Issuer, RequiredObject, SigningKey, legacy};
 use super::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, service_account};
 use crate::limits;
 
@@ -86,8 +86,10 @@ impl Credentials {
                 name,
                 uid,
             } = required;
+            let kind = BoundKind::of_resource(resource);
+
             // Another server's clock set the end of the pod's grace period.
-            let skew_s = if resource == "pods" {
+            let skew_s = if kind == Some(BoundKind::Pod) {
                 limits::TOKEN_CLOCK_SKEW_S
             } else {
                 0
@@ -98,16 +100,15 @@ impl Credentials {
                 return None;
             }
 
-            let extra: &[(&str, &str)] = match resource {
-                "pods" => &[
-                    ("pod-name", name),
-                    ("pod-uid", uid),
-                    ("node-name", core_v1::Pod::of(object).spec().node_name()),
-                ],
-                "nodes" => &[("node-name", name)],
-                _ => &[],
-            };
-            extra.iter().for_each(|(key, value)| add(key, value));
+            match kind {
+                Some(BoundKind::Pod) => {
+                    add("pod-name", name);
+                    add("pod-uid", uid);
+                    add("node-name", core_v1::Pod::of(object).spec().node_name());
+                }
+                Some(BoundKind::Node) => add("node-name", name),
+                Some(BoundKind::Secret) | None => {}
+            }
         }
 
         Some(user)

@@ -11,14 +11,11 @@ use kontiki_schema::cel::{self, Place, Program, Type};
 use kontiki_tls::Roots;
 use serde::Deserialize;
 
-use super::provider::{CLAIMS, Check, Issuer, Mapping, Provider, Rule, USER};
+use super::provider::{
+    AudienceMatchPolicy, CLAIMS, Check, ExtraMapping, Issuer, Mapping, Provider, Rule, USER,
+};
 use super::token::ISSUER;
-
-const VERSIONS: [&str; 3] = [
-    "apiserver.config.k8s.io/v1",
-    "apiserver.config.k8s.io/v1beta1",
-    "apiserver.config.k8s.io/v1alpha1",
-];
+use crate::apiserver_config;
 
 /// The default is that of a server without the file.
 #[derive(Clone, Debug, Default)]
@@ -103,6 +100,13 @@ struct Source {
     expression: String,
 }
 
+/// Whether a [`Source`] that names a claim has a prefix.
+#[derive(Clone, Copy, PartialEq)]
+enum Prefix {
+    Required,
+    Forbidden,
+}
+
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Extra {
@@ -114,14 +118,7 @@ struct Extra {
 /// What is wrong with the file, and in which field.
 pub fn read(text: &str) -> Result<Configuration, String> {
     let file: File = yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
-    let api_version = &file.api_version;
-    let kind = &file.kind;
-    if kind != "AuthenticationConfiguration" || !VERSIONS.contains(&api_version.as_str()) {
-        return Err(format!(
-            "{api_version} {kind} is not an AuthenticationConfiguration of {}",
-            VERSIONS[0]
-        ));
-    }
+    apiserver_config::check_type(&file.api_version, &file.kind, "AuthenticationConfiguration")?;
 
     compile_file(file).map_err(|invalid| invalid.to_string())
 }
@@ -160,8 +157,8 @@ impl TryFrom<Jwt> for Provider {
             uid,
             extra,
         } = jwt.claim_mappings;
-        let mapping = |field: &str, source: Option<Source>, has_prefix| {
-            let compiled = source.unwrap_or_default().compile(has_prefix);
+        let mapping = |field: &str, source: Option<Source>, prefix| {
+            let compiled = source.unwrap_or_default().compile(prefix);
             compiled.map_err(|invalid| invalid.within(&format!("claimMappings.{field}")))
         };
         let no_username =
@@ -175,9 +172,10 @@ impl TryFrom<Jwt> for Provider {
                 jwt.claim_validation_rules,
                 ClaimRule::compile,
             )?,
-            username: mapping("username", Some(username), true)?.ok_or_else(no_username)?,
-            groups: mapping("groups", groups, true)?,
-            uid: mapping("uid", uid, false)?,
+            username: mapping("username", Some(username), Prefix::Required)?
+                .ok_or_else(no_username)?,
+            groups: mapping("groups", groups, Prefix::Required)?,
+            uid: mapping("uid", uid, Prefix::Forbidden)?,
             extra: each("claimMappings.extra", extra, |extra| {
                 extra.compile(&mut keys)
             })?,
@@ -200,7 +198,11 @@ impl TryFrom<Jwt> for Provider {
 fn check_issuer(issuer: &Issuer) -> Result<(), Invalid> {
     let is_https = |url: &String| url.starts_with("https://");
     let authority = issuer.certificate_authority.as_bytes();
-    let policy = issuer.audience_match_policy.as_deref().unwrap_or_default();
+    let has_valid_policy = match issuer.audience_match_policy.unwrap_or_default() {
+        AudienceMatchPolicy::MatchAny => true,
+        AudienceMatchPolicy::Unset => issuer.audiences.len() == 1,
+        AudienceMatchPolicy::Unknown => false,
+    };
     let selector = issuer.egress_selector_type.as_deref().unwrap_or_default();
 
     let (field, why) = if !is_https(&issuer.url) {
@@ -216,7 +218,7 @@ fn check_issuer(issuer: &Issuer) -> Result<(), Invalid> {
         )
     } else if issuer.audiences.is_empty() {
         ("audiences", "must not be empty")
-    } else if policy != "MatchAny" && !(policy.is_empty() && issuer.audiences.len() == 1) {
+    } else if !has_valid_policy {
         (
             "audienceMatchPolicy",
             "must be MatchAny for several audiences",
@@ -254,7 +256,7 @@ impl ClaimRule {
 
 impl Source {
     /// `None` if it is empty.
-    fn compile(self, has_prefix: bool) -> Result<Option<Mapping>, Invalid> {
+    fn compile(self, prefix: Prefix) -> Result<Option<Mapping>, Invalid> {
         let is_claim = !self.claim.is_empty();
         let is_expression = !self.expression.is_empty();
         if is_claim && is_expression {
@@ -263,13 +265,13 @@ impl Source {
                 "cannot be combined with an expression",
             ));
         }
-        if self.prefix.is_some() && (is_expression || !has_prefix) {
+        if self.prefix.is_some() && (is_expression || prefix == Prefix::Forbidden) {
             return Err(Invalid::at(
                 "prefix",
                 "applies only to a claim of the username or groups",
             ));
         }
-        if self.prefix.is_none() && is_claim && has_prefix {
+        if self.prefix.is_none() && is_claim && prefix == Prefix::Required {
             return Err(Invalid::at(
                 "prefix",
                 "is required with a claim, and may be empty",
@@ -288,7 +290,7 @@ impl Source {
 }
 
 impl Extra {
-    fn compile(self, keys: &mut BTreeSet<String>) -> Result<(String, Program), Invalid> {
+    fn compile(self, keys: &mut BTreeSet<String>) -> Result<ExtraMapping, Invalid> {
         let Self {
             key,
             value_expression,
@@ -306,10 +308,8 @@ impl Extra {
         } else if !keys.insert(key.clone()) {
             "is that of an earlier entry"
         } else {
-            return Ok((
-                key,
-                compile("valueExpression", &value_expression, CLAIMS, &Type::Dyn)?,
-            ));
+            let program = compile("valueExpression", &value_expression, CLAIMS, &Type::Dyn)?;
+            return Ok(ExtraMapping { key, program });
         };
         Err(Invalid::at("key", why))
     }
@@ -324,7 +324,7 @@ fn trusts_unverified_email(provider: &Provider) -> bool {
         Rule::Expression(check) => Some(&check.program),
         Rule::Claim { .. } => None,
     });
-    let extra = provider.extra.iter().map(|(_, program)| program);
+    let extra = provider.extra.iter().map(|extra| &extra.program);
     let mut programs = rules.chain(extra).chain([username]);
     username.selects(CLAIMS, "email") && !programs.any(|it| it.selects(CLAIMS, "email_verified"))
 }

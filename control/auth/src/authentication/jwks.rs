@@ -13,10 +13,14 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kontiki_encodings::jwt;
 use serde_json::Value;
 
+use super::jose::{ClaimsSet, WebKey, WebKeySet};
 use super::verified::Verified;
 
 #[derive(Default)]
-pub struct Keys(Vec<Key>, Verified);
+pub struct Keys {
+    keys: Vec<Key>,
+    verified: Verified,
+}
 
 struct Key {
     id: String,
@@ -37,7 +41,7 @@ enum Material {
 impl fmt::Debug for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set()
-            .entries(self.0.iter().map(|key| &key.id))
+            .entries(self.keys.iter().map(|key| &key.id))
             .finish()
     }
 }
@@ -45,9 +49,14 @@ impl fmt::Debug for Keys {
 impl Keys {
     /// Leaves out keys that do not verify signatures, or of an unknown kind.
     pub fn new(set: &Value) -> Self {
-        let keys = set["keys"].as_array().into_iter().flatten();
-        let keys = keys.filter(|key| key.get("use").is_none_or(|purpose| purpose == "sig"));
-        Self(keys.filter_map(key).collect(), Verified::default())
+        let signing = WebKeySet(set)
+            .keys()
+            .iter()
+            .filter(|key| is_for_signatures(*key));
+        Self {
+            keys: signing.filter_map(Key::read).collect(),
+            verified: Verified::default(),
+        }
     }
 
     /// The claims of a token that one of the keys has signed.
@@ -55,57 +64,62 @@ impl Keys {
     pub fn verify(&self, token: &str) -> Option<Value> {
         jwt::verify(token, |proof| {
             let mut candidates = self
-                .0
+                .keys
                 .iter()
                 .filter(|key| proof.key_id.is_none_or(|id| key.id == id));
             let verifies = |key: &Key| {
                 key.material
                     .verifies(proof.algorithm, proof.message, proof.signature)
             };
-            self.1.is_genuine(token, || candidates.any(verifies))
+            self.verified.is_genuine(token, || candidates.any(verifies))
         })
     }
 }
 
 /// The issuer that a token claims to have. Nothing is verified.
 pub fn claimed_issuer(token: &str) -> Option<String> {
-    jwt::unverified_claims(token)?["iss"]
-        .as_str()
-        .map(str::to_owned)
+    let claims = jwt::unverified_claims(token)?;
+    ClaimsSet(&claims).issuer().map(str::to_owned)
 }
 
-fn key(key: &Value) -> Option<Key> {
-    let number = |name: &str| {
-        let text = key[name].as_str()?.trim_end_matches('=');
-        URL_SAFE_NO_PAD.decode(text).ok()
-    };
-    // Java's `BigInteger` adds a zero for the sign.
-    let unsigned = |name: &str| {
-        Some(
-            number(name)?
-                .into_iter()
-                .skip_while(|byte| *byte == 0)
-                .collect(),
-        )
-    };
+/// A key without `use` may do anything. A `use` of null does not count as absent.
+fn is_for_signatures(key: WebKey<'_>) -> bool {
+    key.0.get("use").is_none_or(|purpose| purpose == "sig")
+}
+
+impl Key {
+    fn read(key: WebKey<'_>) -> Option<Self> {
+        let material = match (key.key_type(), key.curve()) {
+            ("RSA", _) => Material::Rsa {
+                modulus: unsigned(key.modulus()?)?,
+                exponent: unsigned(key.exponent()?)?,
+            },
+            ("EC", "P-256") => Material::P256(point(key)?),
+            ("EC", "P-384") => Material::P384(point(key)?),
+            ("EC", "P-521") => Material::P521(point(key)?),
+            _ => return None,
+        };
+
+        Some(Self {
+            id: key.id().to_owned(),
+            material,
+        })
+    }
+}
+
+fn number(text: &str) -> Option<Vec<u8>> {
+    URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()
+}
+
+/// Java's `BigInteger` adds a zero for the sign.
+fn unsigned(text: &str) -> Option<Vec<u8>> {
+    let bytes = number(text)?.into_iter();
+    Some(bytes.skip_while(|byte| *byte == 0).collect())
+}
+
+fn point(key: WebKey<'_>) -> Option<Vec<u8>> {
     // 4 is SEC 1's tag for an uncompressed point.
-    let point = || Some([vec![4], number("x")?, number("y")?].concat());
-
-    let material = match (key["kty"].as_str()?, key["crv"].as_str()) {
-        ("RSA", _) => Material::Rsa {
-            modulus: unsigned("n")?,
-            exponent: unsigned("e")?,
-        },
-        ("EC", Some("P-256")) => Material::P256(point()?),
-        ("EC", Some("P-384")) => Material::P384(point()?),
-        ("EC", Some("P-521")) => Material::P521(point()?),
-        _ => return None,
-    };
-
-    Some(Key {
-        id: key["kid"].as_str().unwrap_or_default().to_owned(),
-        material,
-    })
+    Some([vec![4], number(key.x()?)?, number(key.y()?)?].concat())
 }
 
 impl Material {

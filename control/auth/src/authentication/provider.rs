@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::configuration;
+use super::jose::ClaimsSet;
 use super::user::AUTHENTICATED;
 use crate::limits;
 
@@ -26,8 +27,7 @@ pub struct Provider {
     pub(super) username: Mapping,
     pub(super) groups: Option<Mapping>,
     pub(super) uid: Option<Mapping>,
-    /// The programs for a user's extra attributes, by key.
-    pub(super) extra: Vec<(String, Program)>,
+    pub(super) extra: Vec<ExtraMapping>,
     pub(super) user_rules: Vec<Check>,
 }
 
@@ -42,9 +42,29 @@ pub struct Issuer {
     #[serde(default)]
     pub certificate_authority: String,
     pub(super) audiences: Vec<String>,
-    pub(super) audience_match_policy: Option<String>,
+    pub(super) audience_match_policy: Option<AudienceMatchPolicy>,
     /// Without an egress selector, both values mean a direct connection, as in kube-apiserver.
     pub egress_selector_type: Option<String>,
+}
+
+/// An unknown policy parses, so that the check of the issuer can say what is allowed.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(from = "String")]
+pub(super) enum AudienceMatchPolicy {
+    #[default]
+    Unset,
+    MatchAny,
+    Unknown,
+}
+
+impl From<String> for AudienceMatchPolicy {
+    fn from(text: String) -> Self {
+        match text.as_str() {
+            "" => Self::Unset,
+            "MatchAny" => Self::MatchAny,
+            _ => Self::Unknown,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -64,6 +84,13 @@ pub(super) struct Check {
 pub(super) enum Mapping {
     Claim { name: String, prefix: String },
     Expression(Program),
+}
+
+/// Computes one of a user's extra attributes.
+#[derive(Clone, Debug)]
+pub(super) struct ExtraMapping {
+    pub key: String,
+    pub program: Program,
 }
 
 /// Why a token stands for no user.
@@ -115,7 +142,7 @@ impl Provider {
     }
 
     fn authenticate(&self, claims: &Value, now_s: u64) -> Result<User, Refusal> {
-        self.check_validity(claims, now_s)?;
+        self.check_validity(ClaimsSet(claims), now_s)?;
         for rule in &self.claim_rules {
             rule.check(claims)?;
         }
@@ -135,9 +162,9 @@ impl Provider {
     }
 
     /// Checks the token's issuer, lifetime and audience.
-    fn check_validity(&self, claims: &Value, now_s: u64) -> Result<(), Refusal> {
+    fn check_validity(&self, claims: ClaimsSet<'_>, now_s: u64) -> Result<(), Refusal> {
         // Some providers quote the times.
-        let seconds = |claim: &str| match &claims[claim] {
+        let seconds = |claim: &Value| match claim {
             Value::String(text) => text.parse().ok().filter(|it: &f64| it.is_finite()),
             // Without `exp` a token has expired; without `nbf` it is valid at once.
             Value::Null => Some(0.0),
@@ -149,15 +176,15 @@ impl Provider {
         )]
         let (now, skew) = (now_s as f64, limits::TOKEN_CLOCK_SKEW_S as f64);
 
-        if claims["iss"] != *self.issuer.url {
+        if claims.issuer() != Some(&self.issuer.url) {
             return Err(Refusal::Issuer);
         }
-        if seconds("exp").is_none_or(|end| end <= now)
-            || seconds("nbf").is_none_or(|start| start > now + skew)
+        if seconds(claims.expiration()).is_none_or(|end| end <= now)
+            || seconds(claims.not_before()).is_none_or(|start| start > now + skew)
         {
             return Err(Refusal::Lifetime);
         }
-        if !texts(&claims["aud"])
+        if !texts(claims.audience())
             .any(|audience| self.issuer.audiences.iter().any(|ours| ours == audience))
         {
             return Err(Refusal::Audience);
@@ -188,11 +215,12 @@ impl Provider {
             user.uid = uid.text(claims)?;
         }
 
-        if let Some(id) = claims["jti"].as_str().filter(|id| !id.is_empty()) {
+        let id = ClaimsSet(claims).id();
+        if !id.is_empty() {
             user.extra
                 .insert(CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]);
         }
-        for (key, program) in &self.extra {
+        for ExtraMapping { key, program } in &self.extra {
             let values = list_of(program, claims)?;
             if !values.is_empty() {
                 user.extra.insert(key.clone(), values);

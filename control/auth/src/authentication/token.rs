@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use self::key_pair::Pair;
+use super::jose::{ClaimsSet, KubernetesClaim, ObjectClaim};
 use crate::limits;
 
 /// The default issuer of tokens, and the API server's default audience.
@@ -49,12 +50,12 @@ impl Issuer {
 
     fn openid_configuration(&self, algorithms: &[&str]) -> Value {
         let url = &self.urls[0];
-        json!({
-            "issuer": url,
-            "jwks_uri": format!("{}/openid/v1/jwks", url.trim_end_matches('/')),
-            "response_types_supported": ["id_token"],
-            "subject_types_supported": ["public"],
-            "id_token_signing_alg_values_supported": algorithms,
+        json!(ProviderMetadata {
+            issuer: url,
+            jwks_uri: format!("{}/openid/v1/jwks", url.trim_end_matches('/')),
+            response_types_supported: &["id_token"],
+            subject_types_supported: &["public"],
+            id_token_signing_alg_values_supported: algorithms,
         })
     }
 }
@@ -63,6 +64,16 @@ impl Default for Issuer {
     fn default() -> Self {
         Self::new(Vec::new(), Vec::new())
     }
+}
+
+/// OpenID Connect Discovery 1.0, section 3.
+#[derive(Serialize)]
+struct ProviderMetadata<'a> {
+    issuer: &'a str,
+    jwks_uri: String,
+    response_types_supported: &'a [&'a str],
+    subject_types_supported: &'a [&'a str],
+    id_token_signing_alg_values_supported: &'a [&'a str],
 }
 
 /// [`SigningKey::openid_configuration`] of a new cluster.
@@ -99,6 +110,71 @@ pub struct BoundObject {
     pub uid: String,
 }
 
+/// The kinds to which a token can be bound.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BoundKind {
+    Pod,
+    Secret,
+    Node,
+}
+
+impl BoundKind {
+    /// The order matters: a pod's token also names its node, but is not bound to it.
+    const ALL: [Self; 3] = [Self::Pod, Self::Secret, Self::Node];
+
+    /// Reads the `kind` of a TokenRequest's `boundObjectRef`.
+    pub(crate) fn of_reference(kind: &str) -> Option<Self> {
+        match kind {
+            "Pod" => Some(Self::Pod),
+            "Secret" => Some(Self::Secret),
+            "Node" => Some(Self::Node),
+            _ => None,
+        }
+    }
+
+    pub(super) fn of_resource(resource: &str) -> Option<Self> {
+        Self::ALL
+            .into_iter()
+            .find(|kind| kind.resource() == resource)
+    }
+
+    fn of_claim(claim: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.claim() == claim)
+    }
+
+    fn resource(self) -> &'static str {
+        match self {
+            Self::Pod => "pods",
+            Self::Secret => "secrets",
+            Self::Node => "nodes",
+        }
+    }
+
+    /// Its name within the claim `kubernetes.io`.
+    fn claim(self) -> &'static str {
+        match self {
+            Self::Pod => "pod",
+            Self::Secret => "secret",
+            Self::Node => "node",
+        }
+    }
+}
+
+impl BoundObject {
+    pub(super) fn new(kind: BoundKind, name: &str, uid: &str) -> Self {
+        Self {
+            kind: kind.claim().to_owned(),
+            name: name.to_owned(),
+            uid: uid.to_owned(),
+        }
+    }
+
+    /// Any other object counts as a Node.
+    fn kind(&self) -> BoundKind {
+        BoundKind::of_claim(&self.kind).unwrap_or(BoundKind::Node)
+    }
+}
+
 /// The contents of a token to be minted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TokenRequest {
@@ -119,7 +195,10 @@ impl TokenRequest {
     /// token for any other audience is never extended.
     fn is_extended(&self, issuer: &Issuer) -> bool {
         self.expiration_s == limits::POD_TOKEN_EXPIRATION_S
-            && self.bound.as_ref().is_some_and(|bound| bound.kind == "pod")
+            && self
+                .bound
+                .as_ref()
+                .is_some_and(|bound| bound.kind() == BoundKind::Pod)
             && self
                 .audiences
                 .iter()
@@ -130,8 +209,10 @@ impl TokenRequest {
 /// The audit annotation for a verified token that is only valid because it was extended.
 pub fn staleness(token: &str, now_s: u64) -> Option<String> {
     let claims = jwt::unverified_claims(token)?;
-    let late_s = now_s.checked_sub(claims["kubernetes.io"]["warnafter"].as_u64()?)?;
-    let subject = claims["sub"].as_str()?;
+    let claims = ClaimsSet(&claims);
+
+    let late_s = now_s.checked_sub(claims.kubernetes().warn_after().as_u64()?)?;
+    let subject = claims.subject()?;
     Some(format!(
         "subject: {subject}, seconds after warning threshold: {late_s}"
     ))
@@ -173,22 +254,15 @@ impl Claims {
             uid: &self.service_account_uid,
         };
 
-        let bound = self
-            .bound
-            .iter()
-            .map(move |BoundObject { kind, name, uid }| {
-                let (resource, namespace) = match kind.as_str() {
-                    "pod" => ("pods", namespace),
-                    "secret" => ("secrets", namespace),
-                    _ => ("nodes", ""),
-                };
-                RequiredObject {
-                    resource,
-                    namespace,
-                    name,
-                    uid,
-                }
-            });
+        let bound = self.bound.iter().map(move |bound| RequiredObject {
+            resource: bound.kind().resource(),
+            namespace: match bound.kind() {
+                BoundKind::Pod | BoundKind::Secret => namespace,
+                BoundKind::Node => "",
+            },
+            name: &bound.name,
+            uid: &bound.uid,
+        });
 
         std::iter::once(account).chain(bound)
     }
@@ -338,26 +412,20 @@ impl SigningKey {
             return Err(ApiError::unauthorized());
         }
 
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let about = &payload.kubernetes;
-        // The order matters: a pod's token also names its node, but is not bound to it.
-        let bound = ["pod", "secret", "node"].iter().find_map(|kind| {
-            let object = about.get(kind)?;
-            Some(BoundObject {
-                kind: (*kind).to_owned(),
-                name: text(&object["name"]),
-                uid: text(&object["uid"]),
-            })
+        let about = KubernetesClaim(&payload.kubernetes);
+        let bound = BoundKind::ALL.into_iter().find_map(|kind| {
+            let object = ObjectClaim(about.0.get(kind.claim())?);
+            Some(BoundObject::new(kind, object.name(), object.uid()))
         });
         let claims = Claims {
-            namespace: text(&about["namespace"]),
-            service_account: text(&about["serviceaccount"]["name"]),
-            service_account_uid: text(&about["serviceaccount"]["uid"]),
+            namespace: about.namespace().to_owned(),
+            service_account: about.service_account().name().to_owned(),
+            service_account_uid: about.service_account().uid().to_owned(),
             audiences: payload.aud,
             expires_s: payload.exp,
             bound,
             id: payload.jti,
-            node_uid: text(&about["node"]["uid"]),
+            node_uid: about.node().uid().to_owned(),
         };
 
         let names_account = !claims.namespace.is_empty() && !claims.service_account.is_empty();

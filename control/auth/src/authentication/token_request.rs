@@ -5,12 +5,12 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::catalog::json_fields::{items, meta, object_mut, set, set_default};
 use kontiki_schema::Gvk;
 use kontiki_schema::status::{ApiError, FieldError};
-use kontiki_schema::typed::authentication_v1::BoundObjectReference;
+use kontiki_schema::typed::authentication_v1::{self, BoundObjectReference};
 use kontiki_schema::typed::core_v1;
-use serde::Deserialize as _;
+use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
 
-use super::token::{BoundObject, Issuer, SigningKey, TokenRequest};
+use super::token::{BoundKind, BoundObject, Issuer, SigningKey, TokenRequest};
 use crate::limits;
 
 /// The ServiceAccount for which a token is requested.
@@ -21,6 +21,42 @@ pub struct Subject<'a> {
     pub uid: &'a str,
     /// Name and uid of the node of the pod to which the token is bound.
     pub node: Option<(&'a str, &'a str)>,
+}
+
+/// A TokenRequest as it is answered.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Answer<'a> {
+    kind: &'static str,
+    api_version: &'static str,
+    metadata: Metadata<'a>,
+    spec: Spec<'a>,
+    status: Status,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata<'a> {
+    name: &'a str,
+    namespace: &'a str,
+    uid: &'a str,
+    creation_timestamp: String,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Spec<'a> {
+    audiences: &'a [String],
+    expiration_seconds: u64,
+    /// As the client has sent it, or null.
+    bound_object_ref: &'a Value,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    token: String,
+    expiration_timestamp: String,
 }
 
 /// Fills in the lifetime, so that policies and webhooks can limit it.
@@ -63,37 +99,18 @@ pub fn respond(
 ) -> Result<Value, ApiError> {
     check_uid(body, subject)?;
 
-    let spec = &body["spec"];
+    let spec = authentication_v1::TokenRequest::of(body).spec();
     // Ignoring a field of the wrong type would lift the restriction that it asks for.
-    let typed = Option::<TokenRequestSpec>::deserialize(spec);
+    let typed = Option::<TokenRequestSpec>::deserialize(spec.json());
     let typed =
         typed.map_err(|error| ApiError::bad_request(format!("invalid TokenRequest: {error}")))?;
     let typed = typed.unwrap_or_default();
 
-    let wanted = &spec["expirationSeconds"];
-    let fault = match wanted.as_i64().map(|s| u64::try_from(s).unwrap_or(0)) {
-        Some(..limits::TOKEN_EXPIRATION_S_MIN) => {
-            Some("may not specify a duration less than 10 minutes")
-        }
-        Some(s) if s > limits::TOKEN_EXPIRATION_S_MAX => {
-            Some("may not specify a duration larger than 2^32 seconds")
-        }
-        _ => None,
+    let expiration_s = match typed.expiration_seconds {
+        Some(wanted_s) => check_expiration(wanted_s)?,
+        None => limits::TOKEN_EXPIRATION_S_DEFAULT,
     };
-    if let Some(detail) = fault {
-        let error = FieldError::invalid("spec.expirationSeconds", wanted, detail);
-        return Err(ApiError::invalid(
-            "authentication.k8s.io",
-            "TokenRequest",
-            "",
-            &[error],
-        ));
-    }
-    let expiration_s = wanted
-        .as_u64()
-        .unwrap_or(limits::TOKEN_EXPIRATION_S_DEFAULT);
-
-    let bound = bound_object(&spec["boundObjectRef"], bound_uid)?;
+    let bound = bound_object(spec.bound_object_ref(), bound_uid)?;
     let audiences = typed.audiences.filter(|list| !list.is_empty());
     let audiences = audiences.unwrap_or_else(|| key.issuer().audiences().to_vec());
 
@@ -101,37 +118,63 @@ pub fn respond(
         namespace: subject.namespace.to_owned(),
         service_account: subject.name.to_owned(),
         service_account_uid: subject.uid.to_owned(),
-        audiences: audiences.clone(),
+        audiences,
         expiration_s,
         bound,
-        node: subject.node.map(|(name, uid)| BoundObject {
-            kind: "node".to_owned(),
-            name: name.to_owned(),
-            uid: uid.to_owned(),
-        }),
+        node: subject
+            .node
+            .map(|(name, uid)| BoundObject::new(BoundKind::Node, name, uid)),
     };
     let (token, expires_s) = key.mint(&request, now_s, id)?;
 
-    let rfc3339 = |unix_s: u64| {
-        let time = i64::try_from(unix_s)
-            .ok()
-            .and_then(|s| Timestamp::from_second(s).ok());
-        time.map(kontiki_kinds::time::format)
-            .ok_or_else(|| ApiError::internal("the clock is past the year 9999"))
-    };
-    // The lifetime may be shorter than requested: `mint` caps it.
-    let mut spec = json!({"audiences": audiences, "expirationSeconds": expires_s - now_s});
-    spec["boundObjectRef"] = body["spec"]["boundObjectRef"].clone();
-    Ok(json!({
-        "kind": "TokenRequest",
-        "apiVersion": "authentication.k8s.io/v1",
-        "metadata": {
-            "name": subject.name, "namespace": subject.namespace, "uid": subject.uid,
-            "creationTimestamp": rfc3339(now_s)?,
+    Ok(json!(Answer {
+        kind: "TokenRequest",
+        api_version: "authentication.k8s.io/v1",
+        metadata: Metadata {
+            name: subject.name,
+            namespace: subject.namespace,
+            uid: subject.uid,
+            creation_timestamp: rfc3339(now_s)?,
         },
-        "spec": spec,
-        "status": {"token": token, "expirationTimestamp": rfc3339(expires_s)?},
+        spec: Spec {
+            audiences: &request.audiences,
+            // The lifetime may be shorter than requested: `mint` caps it.
+            expiration_seconds: expires_s - now_s,
+            bound_object_ref: spec.bound_object_ref().json(),
+        },
+        status: Status {
+            token,
+            expiration_timestamp: rfc3339(expires_s)?,
+        },
     }))
+}
+
+fn check_expiration(wanted_s: i64) -> Result<u64, ApiError> {
+    let detail = match u64::try_from(wanted_s).unwrap_or(0) {
+        seconds if seconds < limits::TOKEN_EXPIRATION_S_MIN => {
+            "may not specify a duration less than 10 minutes"
+        }
+        seconds if seconds > limits::TOKEN_EXPIRATION_S_MAX => {
+            "may not specify a duration larger than 2^32 seconds"
+        }
+        seconds => return Ok(seconds),
+    };
+
+    let error = FieldError::invalid("spec.expirationSeconds", &wanted_s.into(), detail);
+    Err(ApiError::invalid(
+        "authentication.k8s.io",
+        "TokenRequest",
+        "",
+        &[error],
+    ))
+}
+
+fn rfc3339(unix_s: u64) -> Result<String, ApiError> {
+    let time = i64::try_from(unix_s)
+        .ok()
+        .and_then(|s| Timestamp::from_second(s).ok());
+    time.map(kontiki_kinds::time::format)
+        .ok_or_else(|| ApiError::internal("the clock is past the year 9999"))
 }
 
 fn check_uid(request: &Value, subject: Subject<'_>) -> Result<(), ApiError> {
@@ -157,7 +200,8 @@ fn check_uid(request: &Value, subject: Subject<'_>) -> Result<(), ApiError> {
 /// # Errors
 /// 400 if it does not.
 pub fn check_account(name: &str, reference: &Value, bound: Option<&Value>) -> Result<(), ApiError> {
-    let is_pod = BoundObjectReference::of(reference).kind() == "Pod";
+    let kind = BoundKind::of_reference(BoundObjectReference::of(reference).kind());
+    let is_pod = kind == Some(BoundKind::Pod);
     match bound.map(core_v1::Pod::of) {
         Some(pod) if is_pod && pod.spec().service_account_name() != name => {
             Err(ApiError::bad_request(account_mismatch(name)))
@@ -180,40 +224,42 @@ pub(crate) fn uid_mismatch(uid: &str) -> String {
 }
 
 /// `uid` is the stored object's.
-fn bound_object(reference: &Value, uid: Option<&str>) -> Result<Option<BoundObject>, ApiError> {
-    if reference.is_null() {
+fn bound_object(
+    reference: BoundObjectReference<'_>,
+    uid: Option<&str>,
+) -> Result<Option<BoundObject>, ApiError> {
+    if !reference.is_present() {
         return Ok(None);
     }
-
-    let reference = BoundObjectReference::of(reference);
-    let kind = reference.kind();
-    let ("Pod" | "Secret" | "Node", Some(uid)) = (kind, uid) else {
-        let api_version = reference.api_version();
-        let Gvk {
-            group,
-            version,
-            kind,
-        } = Gvk::from_api_version(api_version, kind);
-        let mut why = format!("cannot bind token to object of type {group}/{version}, Kind={kind}");
-        if api_version == "admissionregistration.k8s.io/v1"
-            && kind.ends_with("WebhookConfiguration")
-        {
-            why.push_str(" (feature gate APIServerWebhookAuthenticationToken is disabled)");
-        }
-        return Err(ApiError::bad_request(why));
+    let (Some(kind), Some(uid)) = (BoundKind::of_reference(reference.kind()), uid) else {
+        return Err(cannot_bind(reference));
     };
 
     let name = reference.name();
     match reference.uid() {
-        wanted if !wanted.is_empty() && wanted != uid => {
-            Err(ApiError::conflict("", kind, name, &uid_mismatch(wanted)))
-        }
-        _ => Ok(Some(BoundObject {
-            kind: kind.to_lowercase(),
-            name: name.to_owned(),
-            uid: uid.to_owned(),
-        })),
+        wanted if !wanted.is_empty() && wanted != uid => Err(ApiError::conflict(
+            "",
+            reference.kind(),
+            name,
+            &uid_mismatch(wanted),
+        )),
+        _ => Ok(Some(BoundObject::new(kind, name, uid))),
     }
+}
+
+fn cannot_bind(reference: BoundObjectReference<'_>) -> ApiError {
+    let api_version = reference.api_version();
+    let Gvk {
+        group,
+        version,
+        kind,
+    } = Gvk::from_api_version(api_version, reference.kind());
+
+    let mut why = format!("cannot bind token to object of type {group}/{version}, Kind={kind}");
+    if api_version == "admissionregistration.k8s.io/v1" && kind.ends_with("WebhookConfiguration") {
+        why.push_str(" (feature gate APIServerWebhookAuthenticationToken is disabled)");
+    }
+    ApiError::bad_request(why)
 }
 
 #[cfg(test)]

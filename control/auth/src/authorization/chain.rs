@@ -3,6 +3,7 @@
 //! The configuration is the file that kube-apiserver reads. Authorizers are asked in order until
 //! one has an opinion. Only webhooks can deny; the built-in ones allow or pass.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,11 +15,11 @@ use kontiki_schema::cel;
 use kontiki_schema::cel::{Budget, Place, Program, Type};
 use kontiki_schema::typed::authorization_v1;
 use serde::de::Error as _;
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 
-use super::{Attributes, Decision, ResourceRequest};
-use crate::limits;
+use super::{Attributes, Decision};
+use crate::{apiserver_config, limits};
 
 /// One link of the chain. `W` is the settings of a webhook, or its client.
 #[derive(Clone, Debug)]
@@ -39,9 +40,34 @@ struct Configuration {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Entry {
-    r#type: String,
+    r#type: AuthorizerType,
     name: String,
     webhook: Option<Webhook>,
+}
+
+// Unknown values of the next enums parse, so that the checks can say what is allowed.
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(from = "String")]
+enum AuthorizerType {
+    Node,
+    Rbac,
+    Webhook,
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "String")]
+enum ReviewVersion {
+    V1,
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "String")]
+enum ConnectionType {
+    KubeConfigFile,
+    Unknown,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -57,8 +83,8 @@ pub struct Webhook {
     unauthorized_ttl: Option<Span>,
     cache_authorized_requests: Option<bool>,
     cache_unauthorized_requests: Option<bool>,
-    subject_access_review_version: String,
-    match_condition_subject_access_review_version: Option<String>,
+    subject_access_review_version: ReviewVersion,
+    match_condition_subject_access_review_version: Option<ReviewVersion>,
     failure_policy: FailurePolicy,
     #[serde(default)]
     match_conditions: Vec<Condition>,
@@ -67,7 +93,7 @@ pub struct Webhook {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Connection {
-    r#type: String,
+    r#type: ConnectionType,
     pub kube_config_file: PathBuf,
 }
 
@@ -89,6 +115,33 @@ struct Condition {
 #[serde(try_from = "String")]
 pub struct Span(pub Duration);
 
+/// The spec of a SubjectAccessReview.
+#[derive(Serialize)]
+struct ReviewSpec<'a> {
+    user: &'a str,
+    groups: &'a [String],
+    uid: &'a str,
+    extra: &'a BTreeMap<String, Vec<String>>,
+    #[serde(flatten)]
+    attributes: ReviewAttributes<'a>,
+}
+
+#[derive(Serialize)]
+enum ReviewAttributes<'a> {
+    #[serde(rename = "resourceAttributes")]
+    Resource {
+        namespace: &'a str,
+        verb: &'a str,
+        group: &'a str,
+        version: &'a str,
+        resource: &'a str,
+        subresource: &'a str,
+        name: &'a str,
+    },
+    #[serde(rename = "nonResourceAttributes")]
+    Path { path: &'a str, verb: &'a str },
+}
+
 /// The chain without a configuration file.
 pub fn built_in() -> Vec<Authorizer> {
     vec![Authorizer::Node, Authorizer::Rbac]
@@ -104,24 +157,15 @@ pub fn read(text: &str) -> Result<Vec<Authorizer>, String> {
         kind,
         authorizers,
     } = yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
-    let versions = [
-        "apiserver.config.k8s.io/v1",
-        "apiserver.config.k8s.io/v1beta1",
-        "apiserver.config.k8s.io/v1alpha1",
-    ];
-    if kind != "AuthorizationConfiguration" || !versions.contains(&api_version.as_str()) {
-        return Err(format!(
-            "{api_version} {kind} is not an AuthorizationConfiguration of {}",
-            versions[0]
-        ));
-    }
+    apiserver_config::check_type(&api_version, &kind, "AuthorizationConfiguration")?;
 
-    for required in ["Node", "RBAC"] {
+    for (required, name) in [
+        (AuthorizerType::Node, "Node"),
+        (AuthorizerType::Rbac, "RBAC"),
+    ] {
         let entries = authorizers.iter().filter(|entry| entry.r#type == required);
         if entries.count() != 1 {
-            return Err(format!(
-                "authorizers: must have exactly one of type {required}"
-            ));
+            return Err(format!("authorizers: must have exactly one of type {name}"));
         }
     }
 
@@ -135,21 +179,22 @@ pub fn read(text: &str) -> Result<Vec<Authorizer>, String> {
 
 impl Entry {
     fn parse(self) -> Result<Authorizer, Invalid> {
-        match (self.r#type.as_str(), self.webhook) {
-            ("Node", None) => Ok(Authorizer::Node),
-            ("RBAC", None) => Ok(Authorizer::Rbac),
-            ("Webhook", Some(webhook)) => {
+        match (self.r#type, self.webhook) {
+            (AuthorizerType::Node, None) => Ok(Authorizer::Node),
+            (AuthorizerType::Rbac, None) => Ok(Authorizer::Rbac),
+            (AuthorizerType::Webhook, Some(webhook)) => {
                 webhook.check()?;
                 Ok(Authorizer::Webhook(Box::new(Webhook {
                     name: self.name,
                     ..webhook
                 })))
             }
-            ("Node" | "RBAC" | "Webhook", _) => Err(Invalid::at(
-                "webhook",
-                "must be set for type Webhook, and only for that",
-            )),
-            _ => Err(Invalid::at("type", "must be Node, RBAC or Webhook")),
+            (AuthorizerType::Node | AuthorizerType::Rbac | AuthorizerType::Webhook, _) => Err(
+                Invalid::at("webhook", "must be set for type Webhook, and only for that"),
+            ),
+            (AuthorizerType::Unknown, _) => {
+                Err(Invalid::at("type", "must be Node, RBAC or Webhook"))
+            }
         }
     }
 }
@@ -162,7 +207,7 @@ impl Webhook {
                 "must be above 0s and at most 30s",
             ));
         }
-        if self.subject_access_review_version != "v1" {
+        if self.subject_access_review_version != ReviewVersion::V1 {
             return Err(Invalid::at(
                 "webhook.subjectAccessReviewVersion",
                 "must be v1",
@@ -170,15 +215,14 @@ impl Webhook {
         }
         if self
             .match_condition_subject_access_review_version
-            .as_ref()
-            .is_some_and(|version| version != "v1")
+            .is_some_and(|version| version != ReviewVersion::V1)
         {
             return Err(Invalid::at(
                 "webhook.matchConditionSubjectAccessReviewVersion",
                 "must be v1",
             ));
         }
-        if self.connection_info.r#type != "KubeConfigFile" {
+        if self.connection_info.r#type != ConnectionType::KubeConfigFile {
             return Err(Invalid::at(
                 "webhook.connectionInfo.type",
                 "must be KubeConfigFile",
@@ -192,12 +236,13 @@ impl Webhook {
     /// # Errors
     /// Why a condition has no value, if none of the others is false.
     pub fn matches(&self, review: &Value) -> Result<bool, String> {
+        let request = authorization_v1::SubjectAccessReview::of(review)
+            .spec()
+            .json();
+
         let mut outcome = Ok(true);
         for Condition { expression } in &self.match_conditions {
-            let value = expression.run(
-                &[("request", (&review["spec"]).into())],
-                &mut Budget::default(),
-            );
+            let value = expression.run(&[("request", request.into())], &mut Budget::default());
             match value.and_then(|value| value.to_json()) {
                 Ok(Value::Bool(true)) => {}
                 Ok(Value::Bool(false)) => return Ok(false),
@@ -230,28 +275,25 @@ impl Webhook {
 
 /// The SubjectAccessReview for a request.
 pub fn review(user: &User, request: &Attributes<'_>) -> Value {
-    let mut spec =
-        json!({"user": user.name, "groups": user.groups, "uid": user.uid, "extra": user.extra});
-    match request {
-        Attributes::Path { verb, path } => {
-            spec["nonResourceAttributes"] = json!({"path": path, "verb": verb})
-        }
-        Attributes::Resource(ResourceRequest {
-            verb,
-            group,
-            version,
-            resource,
-            subresource,
-            namespace,
-            name,
-            ..
-        }) => {
-            spec["resourceAttributes"] = json!({
-                "namespace": namespace, "verb": verb, "group": group, "version": version,
-                "resource": resource, "subresource": subresource, "name": name,
-            });
-        }
-    }
+    let attributes = match *request {
+        Attributes::Path { verb, path } => ReviewAttributes::Path { path, verb },
+        Attributes::Resource(request) => ReviewAttributes::Resource {
+            namespace: request.namespace,
+            verb: request.verb,
+            group: request.group,
+            version: request.version,
+            resource: request.resource,
+            subresource: request.subresource,
+            name: request.name,
+        },
+    };
+    let spec = ReviewSpec {
+        user: &user.name,
+        groups: &user.groups,
+        uid: &user.uid,
+        extra: &user.extra,
+        attributes,
+    };
 
     json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec})
 }
@@ -275,6 +317,35 @@ fn compile<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Program, D::Err
         Ok(compiled.program)
     } else {
         Err(D::Error::custom("expression: must evaluate to bool"))
+    }
+}
+
+impl From<String> for AuthorizerType {
+    fn from(text: String) -> Self {
+        match text.as_str() {
+            "Node" => Self::Node,
+            "RBAC" => Self::Rbac,
+            "Webhook" => Self::Webhook,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+impl From<String> for ReviewVersion {
+    fn from(text: String) -> Self {
+        match text.as_str() {
+            "v1" => Self::V1,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+impl From<String> for ConnectionType {
+    fn from(text: String) -> Self {
+        match text.as_str() {
+            "KubeConfigFile" => Self::KubeConfigFile,
+            _ => Self::Unknown,
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use kontiki_schema::typed::rbac_v1;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::rbac::{Roles as _, allows, roles_in};
+use super::rbac::{RoleKind, Roles as _, allows, includes, roles_in};
 use super::roles::BUILT_IN;
 use super::{Attributes as Request, ResourceRequest};
 use crate::authentication::user::{APISERVER, MASTERS, is_in};
@@ -66,13 +66,7 @@ impl Plugin for RoleEscalation {
         let granted = if is_role(write) {
             rules_of(write, object)?
         } else {
-            let ResourceRequest { resource, name, .. } = waiver;
-            let namespace = (resource == "roles").then_some(namespace);
-            // Whoever creates the role later would decide what this binding grants.
-            let role = view
-                .get(GROUP, resource, namespace, name)
-                .ok_or_else(|| ApiError::not_found(GROUP, resource, name))?;
-            rules_of(write, &role)?
+            rules_of(write, &bound_role(namespace, object, view)?)?
         };
 
         require_held(write, &held, &granted, waiver.verb)?;
@@ -111,10 +105,8 @@ fn waiver<'a>(write: &Attributes<'a>, object: &'a Value) -> ResourceRequest<'a> 
     let role = rbac_v1::RoleBinding::of(object).role_ref();
     let (verb, resource, name) = if is_role(write) {
         ("escalate", write.kind.resource.as_str(), write.name)
-    } else if role.kind() == "Role" {
-        ("bind", "roles", role.name())
     } else {
-        ("bind", "clusterroles", role.name())
+        ("bind", RoleKind::parse(role.kind()).resource(), role.name())
     };
 
     ResourceRequest {
@@ -127,9 +119,23 @@ fn waiver<'a>(write: &Attributes<'a>, object: &'a Value) -> ResourceRequest<'a> 
     }
 }
 
+/// A missing role is an error: whoever creates it later would decide what the binding grants.
+fn bound_role(namespace: &str, binding: &Value, view: &dyn View) -> Result<Value, ApiError> {
+    let role = rbac_v1::RoleBinding::of(binding).role_ref();
+    let kind = RoleKind::parse(role.kind());
+
+    view.get(
+        GROUP,
+        kind.resource(),
+        kind.namespace(Some(namespace)),
+        role.name(),
+    )
+    .ok_or_else(|| ApiError::not_found(GROUP, kind.resource(), role.name()))
+}
+
 /// Unreadable rules are an error: an empty list would pass every check.
 fn rules_of(write: &Attributes<'_>, role: &Value) -> Result<Vec<PolicyRule>, ApiError> {
-    let rules = Option::<Vec<PolicyRule>>::deserialize(&role["rules"])
+    let rules = Option::<Vec<PolicyRule>>::deserialize(rbac_v1::Role::of(role).rules().json())
         .map_err(|error| forbidden(write, &format!("the role's rules cannot be read: {error}")))?;
     Ok(rules.unwrap_or_default())
 }
@@ -254,10 +260,7 @@ fn split_rule(rule: &PolicyRule) -> Vec<PolicyRule> {
 
 /// Whether a rule grants everything that one from [`split_rule`] does.
 fn covers(own: &PolicyRule, wanted: &PolicyRule) -> bool {
-    let has =
-        |own: &[String], wanted: &str| own.iter().any(|entry| entry == "*" || entry == wanted);
-
-    if !has(&own.verbs, &wanted.verbs[0]) {
+    if !includes(&own.verbs, &wanted.verbs[0]) {
         return false;
     }
 
@@ -295,8 +298,9 @@ fn covers(own: &PolicyRule, wanted: &PolicyRule) -> bool {
     let wanted_names = wanted.resource_names.as_deref().unwrap_or_default();
 
     // No names means all names, which a rule that lists some cannot cover.
-    has(own.api_groups.as_deref().unwrap_or_default(), &group)
-        && (has(resources, &resource) || subresource.is_some_and(|any| resources.contains(&any)))
+    includes(own.api_groups.as_deref().unwrap_or_default(), &group)
+        && (includes(resources, &resource)
+            || subresource.is_some_and(|any| resources.contains(&any)))
         && (names.is_empty()
             || (!wanted_names.is_empty() && wanted_names.iter().all(|name| names.contains(name))))
 }
@@ -338,7 +342,7 @@ pub(super) mod testing {
         ) -> Option<Value> {
             self.list("", resource, None)
                 .into_iter()
-                .find(|object| object["metadata"]["name"] == name)
+                .find(|object| kontiki_schema::typed::metadata(object).name() == name)
         }
 
         fn list(&self, _group: &str, resource: &str, _namespace: Option<&str>) -> Vec<Value> {

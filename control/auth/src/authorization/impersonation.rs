@@ -18,28 +18,50 @@ use crate::limits;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Impersonation {
     pub user: User,
-    /// Resource, namespace and name of each impersonated attribute.
-    parts: Vec<(&'static str, String, String)>,
+    parts: Vec<Part>,
+}
+
+/// An attribute of the identity that needs a right of its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Part {
+    User(String),
+    ServiceAccount { namespace: String, name: String },
+    Group(String),
+    Uid(String),
+}
+
+impl Part {
+    fn request(&self) -> ResourceRequest<'_> {
+        let on = |resource, name| ResourceRequest {
+            verb: "impersonate",
+            resource,
+            name,
+            ..ResourceRequest::default()
+        };
+
+        match self {
+            Self::User(name) => on("users", name),
+            Self::ServiceAccount { namespace, name } => ResourceRequest {
+                namespace,
+                ..on("serviceaccounts", name)
+            },
+            Self::Group(name) => on("groups", name),
+            Self::Uid(uid) => ResourceRequest {
+                group: "authentication.k8s.io",
+                ..on("uids", uid)
+            },
+        }
+    }
 }
 
 impl Impersonation {
     /// The requests for which the caller must be authorized.
     pub fn requests(&self) -> impl Iterator<Item = Attributes<'_>> {
-        let parts = self.parts.iter().map(|(resource, namespace, name)| {
-            let group = if *resource == "uids" {
-                "authentication.k8s.io"
-            } else {
-                ""
-            };
-            Attributes::Resource(ResourceRequest {
-                verb: "impersonate",
-                group,
-                resource,
-                namespace,
-                name,
-                ..ResourceRequest::default()
-            })
-        });
+        let parts = self
+            .parts
+            .iter()
+            .map(Part::request)
+            .map(Attributes::Resource);
 
         let extra = self
             .user
@@ -87,15 +109,14 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
 
     let account = account_of(&name);
     let mut parts = vec![match account {
-        Some((namespace, account)) => ("serviceaccounts", namespace.to_owned(), account.to_owned()),
-        None => ("users", String::new(), name.clone()),
+        Some((namespace, account)) => Part::ServiceAccount {
+            namespace: namespace.to_owned(),
+            name: account.to_owned(),
+        },
+        None => Part::User(name.clone()),
     }];
-    parts.extend(
-        requested_groups
-            .iter()
-            .map(|group| ("groups", String::new(), group.clone())),
-    );
-    parts.extend(uid.iter().map(|uid| ("uids", String::new(), uid.clone())));
+    parts.extend(requested_groups.iter().cloned().map(Part::Group));
+    parts.extend(uid.iter().cloned().map(Part::Uid));
 
     // A service account has its usual groups, unless the request names others.
     let mut groups = match account {
@@ -252,7 +273,7 @@ mod tests {
     fn a_name_that_no_service_account_can_have_is_a_users() {
         for name in ["system:serviceaccount:a:b:c", "system:serviceaccount::b"] {
             let parts = read(&[("impersonate-user", name)]).unwrap().unwrap().parts;
-            assert_eq!(parts, [("users", String::new(), name.to_owned())]);
+            assert_eq!(parts, [Part::User(name.to_owned())]);
         }
     }
 

@@ -9,9 +9,10 @@ mod pods;
 use kontiki_rules::gateway;
 
 pub use self::pods::{BoundPods, NoPods, Referent, first_reference, mentions};
+use super::Verb::{Create, Delete, DeleteCollection, Get, List, Patch, Update, Watch};
 use super::rbac::Roles as _;
 use super::roles::{BUILT_IN, NODE_ROLE};
-use super::{Attributes, Decision, ResourceRequest, rbac};
+use super::{Attributes, Decision, ResourceRequest, Verb, rbac};
 
 /// Namespace of the node leases.
 pub(crate) const LEASES: &str = "kube-node-lease";
@@ -22,24 +23,26 @@ pub fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPods) -> 
     let Attributes::Resource(resource) = request else {
         return denied("");
     };
+    let verb = Verb::parse(resource.verb);
+
     match (resource.group, resource.resource, resource.subresource) {
         ("", "secrets", "") if lists_gateways(resource) => Decision::Allowed,
         ("", "secrets", "") => authorize_read(node, resource, Referent::Secret, pods),
         ("", "configmaps", "") => authorize_read(node, resource, Referent::ConfigMap, pods),
-        ("", "persistentvolumeclaims", "") if resource.verb == "get" => {
+        ("", "persistentvolumeclaims", "") if verb == Get => {
             authorize_read(node, resource, Referent::Claim, pods)
         }
         // A kubelet reports that it has grown a file system. NodeRestriction checks the fields.
-        ("", "persistentvolumeclaims", "status") if matches!(resource.verb, "update" | "patch") => {
+        ("", "persistentvolumeclaims", "status") if matches!(verb, Update | Patch) => {
             related(node, resource, Referent::Claim, pods)
         }
         ("", "persistentvolumeclaims", _) => {
             denied("can only get individual resources of this type")
         }
-        ("", "serviceaccounts", "token") if resource.verb == "create" => {
+        ("", "serviceaccounts", "token") if verb == Create => {
             related(node, resource, Referent::ServiceAccount, pods)
         }
-        ("", "serviceaccounts", "") if resource.verb == "get" => {
+        ("", "serviceaccounts", "") if verb == Get => {
             related(node, resource, Referent::ServiceAccount, pods)
         }
         ("", "serviceaccounts", _) => {
@@ -48,33 +51,33 @@ pub fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPods) -> 
         ("", "pods", _) => authorize_pod(node, resource, pods),
         ("", "nodes", _) => authorize_node(resource),
         ("coordination.k8s.io", "leases", "") => authorize_lease(node, resource),
-        ("certificates.k8s.io", "podcertificaterequests", "") => match resource.verb {
+        ("certificates.k8s.io", "podcertificaterequests", "") => match verb {
             // NodeRestriction checks the body.
-            "create" => Decision::Allowed,
-            "list" | "watch" if is_scoped(node, resource) => Decision::Allowed,
+            Create => Decision::Allowed,
+            List | Watch if is_scoped(node, resource) => Decision::Allowed,
             _ => denied(
                 "can only create podcertificaterequests, get its own, and list/watch them with spec.nodeName field selector",
             ),
         },
-        ("resource.k8s.io", "resourceclaims", "") if resource.verb == "get" => {
+        ("resource.k8s.io", "resourceclaims", "") if verb == Get => {
             authorize_read(node, resource, Referent::ResourceClaim, pods)
         }
         // For a single slice, the API server looks up whose it is.
-        ("resource.k8s.io", "resourceslices", "") => match resource.verb {
+        ("resource.k8s.io", "resourceslices", "") => match verb {
             // NodeRestriction checks the body.
-            "create" => Decision::Allowed,
-            "list" | "watch" | "deletecollection" if is_scoped(node, resource) => Decision::Allowed,
-            "list" | "watch" | "deletecollection" => denied(
+            Create => Decision::Allowed,
+            List | Watch | DeleteCollection if is_scoped(node, resource) => Decision::Allowed,
+            List | Watch | DeleteCollection => denied(
                 "can only list/watch/deletecollection resourceslices with nodeName field selector",
             ),
             _ => denied(&format!(
                 "no relationship found between node '{node}' and this object"
             )),
         },
-        ("storage.k8s.io", "csinodes", "") => match resource.verb {
+        ("storage.k8s.io", "csinodes", "") => match verb {
             // The name is in the body, which NodeRestriction checks.
-            "create" => Decision::Allowed,
-            "get" | "update" | "patch" | "delete" if resource.name == node => Decision::Allowed,
+            Create => Decision::Allowed,
+            Get | Update | Patch | Delete if resource.name == node => Decision::Allowed,
             _ => denied("can only access CSINode with the same name as the requesting node"),
         },
         _ if BUILT_IN
@@ -96,7 +99,7 @@ fn lists_gateways(request: &ResourceRequest<'_>) -> bool {
         .is_some_and(|fields| fields.pinned("type") == Some(gateway::SECRET_TYPE));
     is_pinned
         && request.namespace == gateway::SECRET_NAMESPACE
-        && matches!(request.verb, "list" | "watch")
+        && matches!(Verb::parse(request.verb), List | Watch)
 }
 
 fn is_scoped(node: &str, request: &ResourceRequest<'_>) -> bool {
@@ -116,12 +119,12 @@ fn authorize_read(
     referent: Referent,
     pods: &dyn BoundPods,
 ) -> Decision {
-    match request.verb {
-        "get" | "list" | "watch" if request.namespace.is_empty() => {
+    match Verb::parse(request.verb) {
+        Get | List | Watch if request.namespace.is_empty() => {
             denied("can only read namespaced object of this type")
         }
-        "get" | "list" | "watch" if request.name.is_empty() => denied("No Object name found"),
-        "get" | "list" | "watch" => related(node, request, referent, pods),
+        Get | List | Watch if request.name.is_empty() => denied("No Object name found"),
+        Get | List | Watch => related(node, request, referent, pods),
         _ => denied("can only read resources of this type"),
     }
 }
@@ -142,14 +145,14 @@ fn related(
 
 /// NodeRestriction, which sees the pod, checks writes.
 fn authorize_pod(node: &str, request: &ResourceRequest<'_>, pods: &dyn BoundPods) -> Decision {
-    match (request.subresource, request.verb) {
-        ("", "list" | "watch") => match (is_scoped(node, request), request.name) {
+    match (request.subresource, Verb::parse(request.verb)) {
+        ("", List | Watch) => match (is_scoped(node, request), request.name) {
             (true, _) => Decision::Allowed,
             (false, "") => denied("can only list/watch pods with spec.nodeName field selector"),
             (false, _) => related(node, request, Referent::Pod, pods),
         },
-        ("", "get") => related(node, request, Referent::Pod, pods),
-        ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => {
+        ("", Get) => related(node, request, Referent::Pod, pods),
+        ("", Create | Delete) | ("status", Update | Patch) | ("eviction", Create) => {
             Decision::Allowed
         }
         _ => denied(""),
@@ -157,23 +160,23 @@ fn authorize_pod(node: &str, request: &ResourceRequest<'_>, pods: &dyn BoundPods
 }
 
 fn authorize_node(request: &ResourceRequest<'_>) -> Decision {
-    match (request.subresource, request.verb) {
+    match (request.subresource, Verb::parse(request.verb)) {
         // NodeRestriction checks whose Node it is.
-        ("", "create") | ("" | "status", "update" | "patch") => Decision::Allowed,
+        ("", Create) | ("" | "status", Update | Patch) => Decision::Allowed,
         // Upstream limits agents to their own node. Ours route packets to the pods of all others.
-        ("", "get" | "list" | "watch") => Decision::Allowed,
+        ("", Get | List | Watch) => Decision::Allowed,
         _ => denied(""),
     }
 }
 
 fn authorize_lease(node: &str, request: &ResourceRequest<'_>) -> Decision {
-    match request.verb {
-        "get" | "create" | "update" | "patch" | "delete" if request.namespace != LEASES => denied(
-            &format!("can only access leases in the \"{LEASES}\" system namespace"),
-        ),
-        "create" => Decision::Allowed,
-        "get" | "update" | "patch" | "delete" if request.name == node => Decision::Allowed,
-        "get" | "update" | "patch" | "delete" => {
+    match Verb::parse(request.verb) {
+        Get | Create | Update | Patch | Delete if request.namespace != LEASES => denied(&format!(
+            "can only access leases in the \"{LEASES}\" system namespace"
+        )),
+        Create => Decision::Allowed,
+        Get | Update | Patch | Delete if request.name == node => Decision::Allowed,
+        Get | Update | Patch | Delete => {
             denied("can only access node lease with the same name as the requesting node")
         }
         _ => denied("can only get, create, update, patch, or delete a node lease"),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use k8s_openapi::api::rbac::v1::{self as rbac, PolicyRule, RoleRef};
 use kontiki_kinds::admission::View;
 use kontiki_kinds::catalog::User;
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, rbac_v1};
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -25,6 +25,38 @@ pub type Rules = Arc<[PolicyRule]>;
 pub enum Subject {
     User(String),
     Group(String),
+}
+
+/// What a binding refers to.
+#[derive(Clone, Copy)]
+pub(super) enum RoleKind {
+    Role,
+    ClusterRole,
+}
+
+impl RoleKind {
+    /// Reads the `kind` of a `roleRef`.
+    pub(super) fn parse(kind: &str) -> Self {
+        match kind {
+            "Role" => Self::Role,
+            _ => Self::ClusterRole,
+        }
+    }
+
+    pub(super) fn resource(self) -> &'static str {
+        match self {
+            Self::Role => "roles",
+            Self::ClusterRole => "clusterroles",
+        }
+    }
+
+    /// Where the role of a binding in `namespace` is.
+    pub(super) fn namespace(self, namespace: Option<&str>) -> Option<&str> {
+        match self {
+            Self::Role => namespace,
+            Self::ClusterRole => None,
+        }
+    }
 }
 
 /// Grants a role to a subject.
@@ -182,7 +214,9 @@ impl Policy {
             bindings_in(resource, object)
                 .into_iter()
                 .for_each(|binding| self.bind(binding));
-        } else if let Ok(rules) = Vec::<PolicyRule>::deserialize(&object["rules"]) {
+        } else if let Ok(rules) =
+            Vec::<PolicyRule>::deserialize(rbac_v1::Role::of(object).rules().json())
+        {
             let name = typed::metadata(object).name();
             let key = role_key(namespace_of(resource, object), name);
             self.roles.insert(key, rules.into());
@@ -268,40 +302,41 @@ impl Subjects {
 
 /// One for each subject of a stored binding.
 fn bindings_in(resource: &str, object: &Value) -> Vec<Binding> {
-    let subjects = Vec::<rbac::Subject>::deserialize(&object["subjects"]);
-    let (Ok(role), Ok(subjects)) = (RoleRef::deserialize(&object["roleRef"]), subjects) else {
+    let binding = rbac_v1::RoleBinding::of(object);
+    let role = RoleRef::deserialize(binding.role_ref().json());
+    let subjects = Vec::<rbac::Subject>::deserialize(binding.subjects().json());
+    let (Ok(role), Ok(subjects)) = (role, subjects) else {
         return Vec::new();
     };
 
     let namespace = namespace_of(resource, object);
-    let role_namespace = if role.kind == "Role" { namespace } else { None };
-    let role = role_key(role_namespace, &role.name);
+    let role = role_key(RoleKind::parse(&role.kind).namespace(namespace), &role.name);
 
-    let bind = |subject: rbac::Subject| {
-        let subject = match subject.kind.as_str() {
-            "User" => Subject::User(subject.name),
-            "Group" => Subject::Group(subject.name),
-            "ServiceAccount" => {
-                // An account without a namespace is in that of the binding.
-                let own = subject
-                    .namespace
-                    .as_deref()
-                    .filter(|own| !own.is_empty())
-                    .or(namespace)
-                    .unwrap_or_default();
-                Subject::User(format!("system:serviceaccount:{own}:{}", subject.name))
-            }
-            _ => return None,
-        };
-        let name = typed::metadata(object).name().to_owned();
-        Some(Binding {
-            name,
+    subjects
+        .into_iter()
+        .filter_map(|subject| subject_in(namespace, subject))
+        .map(|subject| Binding {
+            name: binding.metadata().name().to_owned(),
             subject,
             role: role.clone(),
             namespace: namespace.map(str::to_owned),
         })
-    };
-    subjects.into_iter().filter_map(bind).collect()
+        .collect()
+}
+
+/// Reads a subject of a binding in `namespace`. Returns `None` for an unknown kind.
+fn subject_in(namespace: Option<&str>, subject: rbac::Subject) -> Option<Subject> {
+    Some(match subject.kind.as_str() {
+        "User" => Subject::User(subject.name),
+        "Group" => Subject::Group(subject.name),
+        "ServiceAccount" => {
+            // An account without a namespace is in that of the binding.
+            let own = subject.namespace.as_deref().filter(|own| !own.is_empty());
+            let own = own.or(namespace).unwrap_or_default();
+            Subject::User(format!("system:serviceaccount:{own}:{}", subject.name))
+        }
+        _ => return None,
+    })
 }
 
 fn namespace_of<'a>(resource: &str, object: &'a Value) -> Option<&'a str> {
@@ -319,12 +354,10 @@ fn role_key(namespace: Option<&str>, name: &str) -> String {
 /// Whether a rule allows the request.
 #[must_use]
 pub fn allows(rule: &PolicyRule, request: &Attributes<'_>) -> bool {
-    let has =
-        |list: &[String], wanted: &str| list.iter().any(|entry| entry == "*" || entry == wanted);
     match request {
         Attributes::Resource(resource) => {
-            has(&rule.verbs, resource.verb)
-                && has(
+            includes(&rule.verbs, resource.verb)
+                && includes(
                     rule.api_groups.as_deref().unwrap_or_default(),
                     resource.group,
                 )
@@ -335,7 +368,7 @@ pub fn allows(rule: &PolicyRule, request: &Attributes<'_>) -> bool {
                 )
         }
         Attributes::Path { verb, path } => {
-            has(&rule.verbs, verb)
+            includes(&rule.verbs, verb)
                 && rule
                     .non_resource_urls
                     .iter()
@@ -346,6 +379,11 @@ pub fn allows(rule: &PolicyRule, request: &Attributes<'_>) -> bool {
                     })
         }
     }
+}
+
+/// Whether a list of a rule has this entry, or the wildcard.
+pub(super) fn includes(list: &[String], wanted: &str) -> bool {
+    list.iter().any(|entry| entry == "*" || entry == wanted)
 }
 
 /// Entries are `pods`, `pods/log`, `*/scale` or `*`. `pods` does not include `pods/log`.

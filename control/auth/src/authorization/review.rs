@@ -6,6 +6,7 @@ use kontiki_kinds::catalog::User;
 use kontiki_kinds::catalog::selector::FieldSelector;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{authorization_v1, meta_v1};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::rbac::Roles;
@@ -19,6 +20,17 @@ use crate::authentication::user::MASTERS;
 pub struct AccessReview<'a> {
     spec: &'a Value,
     fields: FieldSelector,
+}
+
+/// The status of a SelfSubjectRulesReview.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RulesStatus<'a> {
+    resource_rules: Vec<&'a PolicyRule>,
+    non_resource_rules: Vec<&'a PolicyRule>,
+    incomplete: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    evaluation_error: Option<&'static str>,
 }
 
 impl<'a> AccessReview<'a> {
@@ -157,13 +169,14 @@ pub fn rules(user: &User, namespace: &str, policy: &dyn Roles) -> Value {
         .flat_map(|rules| rules.iter())
         .partition(|rule| rule.non_resource_urls.is_some());
 
-    let mut status =
-        json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
-    if user::node_name(user).is_some() && !user::is_in(user, MASTERS) {
-        status["incomplete"] = true.into();
-        status["evaluationError"] = "node authorizer does not support user rule resolution".into();
-    }
-    status
+    let incomplete = user::node_name(user).is_some() && !user::is_in(user, MASTERS);
+    json!(RulesStatus {
+        resource_rules: resources,
+        non_resource_rules: paths,
+        incomplete,
+        evaluation_error: incomplete
+            .then_some("node authorizer does not support user rule resolution"),
+    })
 }
 
 #[cfg(test)]

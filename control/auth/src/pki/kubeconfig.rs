@@ -8,11 +8,64 @@ use kontiki_data_dir::durable;
 use kontiki_schema::yaml;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use rustls_pki_types::pem::PemObject as _;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
 use yasna::Tag;
 
 use super::{API_SERVER_NAME, Identity, PkiError, pem};
 use crate::authentication::user;
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Config<'a> {
+    api_version: &'static str,
+    kind: &'static str,
+    preferences: Map<String, Value>,
+    clusters: Vec<Named<'a>>,
+    users: [Named<'a>; 1],
+    contexts: Vec<Named<'a>>,
+    #[serde(rename = "current-context")]
+    current_context: String,
+}
+
+#[derive(Serialize)]
+struct Named<'a> {
+    name: String,
+    #[serde(flatten)]
+    entry: Entry<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase", rename_all_fields = "kebab-case")]
+enum Entry<'a> {
+    Cluster {
+        server: &'a str,
+        certificate_authority_data: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        tls_server_name: Option<&'a str>,
+    },
+    User {
+        client_certificate_data: String,
+        client_key_data: String,
+    },
+    Context {
+        cluster: String,
+        user: &'a str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        namespace: Option<&'a str>,
+    },
+}
+
+/// What a kubeconfig is made from.
+struct Access<'a> {
+    ca_pem: &'a str,
+    servers: &'a [String],
+    /// The name that the servers' certificates must have, if not their address.
+    tls_server_name: Option<&'a str>,
+    user: &'a str,
+    identity: &'a Identity,
+    namespace: Option<&'a str>,
+}
 
 /// A kubeconfig with embedded credentials. Each server gets a context (`kontiki`, `kontiki-2`, …),
 /// because kubectl uses one server per cluster. The first is current.
@@ -32,13 +85,14 @@ pub fn kubeconfig_in(
     let cert_pem = identity.cert_pem.clone();
     let identity = Identity { cert_pem, key_pem };
 
-    let mut config = value(ca_pem, user, &identity, servers);
-    if let Some(namespace) = namespace {
-        for entry in config["contexts"].as_array_mut().into_iter().flatten() {
-            entry["context"]["namespace"] = namespace.into();
-        }
-    }
-    yaml::to_string(&config)
+    render(&Access {
+        ca_pem,
+        servers,
+        tls_server_name: None,
+        user,
+        identity: &identity,
+        namespace,
+    })
 }
 
 /// An EC key as `EC PRIVATE KEY` (RFC 5915). The Java client fabric8 takes any key in PKCS #8 for
@@ -83,47 +137,63 @@ pub fn agent_kubeconfig(
     identity: &Identity,
     servers: &[String],
 ) -> String {
-    let mut config = value(ca_pem, &user::of_node(node_name), identity, servers);
-    for entry in config["clusters"].as_array_mut().into_iter().flatten() {
-        entry["cluster"]["tls-server-name"] = API_SERVER_NAME.into();
-    }
-    yaml::to_string(&config)
+    render(&Access {
+        ca_pem,
+        servers,
+        tls_server_name: Some(API_SERVER_NAME),
+        user: &user::of_node(node_name),
+        identity,
+        namespace: None,
+    })
 }
 
-fn value(ca_pem: &str, user: &str, identity: &Identity, servers: &[String]) -> Value {
-    let context = |at: usize| {
-        if at == 0 {
-            "kontiki".to_owned()
-        } else {
-            format!("kontiki-{}", at + 1)
-        }
+fn render(access: &Access<'_>) -> String {
+    let mut clusters = Vec::new();
+    let mut contexts = Vec::new();
+    for (at, server) in access.servers.iter().enumerate() {
+        clusters.push(Named {
+            name: context_name(at),
+            entry: Entry::Cluster {
+                server,
+                certificate_authority_data: STANDARD.encode(access.ca_pem),
+                tls_server_name: access.tls_server_name,
+            },
+        });
+        contexts.push(Named {
+            name: context_name(at),
+            entry: Entry::Context {
+                cluster: context_name(at),
+                user: access.user,
+                namespace: access.namespace,
+            },
+        });
+    }
+
+    let user = Named {
+        name: access.user.to_owned(),
+        entry: Entry::User {
+            client_certificate_data: STANDARD.encode(&access.identity.cert_pem),
+            client_key_data: STANDARD.encode(&access.identity.key_pem),
+        },
     };
-    let embedded = |pem: &str| STANDARD.encode(pem);
 
-    let clusters: Vec<Value> = servers
-        .iter()
-        .enumerate()
-        .map(|(at, server)| {
-            json!({"name": context(at), "cluster": {"server": server, "certificate-authority-data": embedded(ca_pem)}})
-        })
-        .collect();
-    let contexts: Vec<Value> = (0..servers.len())
-        .map(|at| json!({"name": context(at), "context": {"cluster": context(at), "user": user}}))
-        .collect();
-    let credentials = json!({
-        "client-certificate-data": embedded(&identity.cert_pem),
-        "client-key-data": embedded(&identity.key_pem),
-    });
+    yaml::to_string(&json!(Config {
+        api_version: "v1",
+        kind: "Config",
+        preferences: Map::new(),
+        clusters,
+        users: [user],
+        contexts,
+        current_context: context_name(0),
+    }))
+}
 
-    json!({
-        "apiVersion": "v1",
-        "kind": "Config",
-        "preferences": {},
-        "clusters": clusters,
-        "users": [{"name": user, "user": credentials}],
-        "contexts": contexts,
-        "current-context": context(0),
-    })
+/// The name of the context and of the cluster for the server with this index.
+fn context_name(at: usize) -> String {
+    match at {
+        0 => "kontiki".to_owned(),
+        _ => format!("kontiki-{}", at + 1),
+    }
 }
 
 /// Atomically and durably writes a file that only its owner can read.

@@ -348,7 +348,11 @@ fn agents_choose_neither_the_owners_of_their_node_nor_the_claims_of_their_pods()
     );
     assert_eq!(changed("nodes", owned, owned), "fine");
 
-    for field in CLAIM_STATUSES {
+    for field in [
+        "resourceClaimStatuses",
+        "extendedResourceClaimStatus",
+        "nodeAllocatableResourceClaimStatuses",
+    ] {
         let claimed = format!("{{status: {{{field}: [{{name: gpu}}]}}}}");
         assert_eq!(
             changed("pods", "{status: {}}", &claimed),

@@ -5,11 +5,12 @@
 
 use kontiki_encodings::{bytes, jwt};
 use kontiki_kinds::catalog::json_fields::text;
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::{BoundObject, Claims, Issuer};
+use super::{BoundKind, BoundObject, Claims, Issuer};
+use crate::authentication::jose::ClaimsSet;
 
 const ISSUER: &str = "kubernetes/serviceaccount";
 const CLAIM_PREFIX: &str = "kubernetes.io/serviceaccount/";
@@ -21,7 +22,7 @@ const FORMER_TOKEN: &str = "kontiki/former-token";
 const DIGEST_PREFIX: &str = "sha256:";
 
 pub(super) fn is_legacy(payload: &Value) -> bool {
-    payload["iss"] == ISSUER
+    ClaimsSet(payload).issuer() == Some(ISSUER)
 }
 
 /// Translates the verified `payload` of a legacy token. Returns `None` if a claim is missing or
@@ -34,7 +35,8 @@ pub(super) fn claims(payload: &Value, token: &str, issuer: &Issuer) -> Option<Cl
 
     let namespace = claim("namespace")?;
     let service_account = claim("service-account.name")?;
-    if payload["sub"] != format!("system:serviceaccount:{namespace}:{service_account}") {
+    let subject = format!("system:serviceaccount:{namespace}:{service_account}");
+    if ClaimsSet(payload).subject() != Some(&subject) {
         return None;
     }
 
@@ -44,11 +46,11 @@ pub(super) fn claims(payload: &Value, token: &str, issuer: &Issuer) -> Option<Cl
         service_account_uid: claim("service-account.uid")?,
         audiences: issuer.audiences.clone(),
         expires_s: u64::MAX,
-        bound: Some(BoundObject {
-            kind: "secret".to_owned(),
-            name: claim("secret.name")?,
-            uid: digest(token.as_bytes()),
-        }),
+        bound: Some(BoundObject::new(
+            BoundKind::Secret,
+            &claim("secret.name")?,
+            &digest(token.as_bytes()),
+        )),
         id: String::new(),
         node_uid: String::new(),
     })
@@ -73,7 +75,12 @@ pub(crate) fn identifies(uid: &str, object: &Value) -> bool {
 /// valid until its key is retired.
 pub fn keep_valid(secret: &mut Value, token: &str) {
     if jwt::unverified_claims(token).is_some_and(|payload| is_legacy(&payload)) {
-        secret["metadata"]["annotations"][FORMER_TOKEN] = digest(token.as_bytes()).into();
+        let mut secret = core_v1::Secret::edit(secret).create();
+        let mut metadata = secret.metadata().create();
+        let mut annotations = metadata.annotations().create();
+        annotations
+            .entry(FORMER_TOKEN)
+            .set(digest(token.as_bytes()));
     }
 }
 

@@ -183,8 +183,8 @@ pub fn digest(configuration: Option<&Configuration>) -> String {
 
 impl Rule {
     fn covers(&self, group: &str, resource: &str) -> bool {
-        (self.group == "*" || self.group == group)
-            && (self.resource == "*" || self.resource == resource)
+        let covers = |pattern: &str, name: &str| pattern == "*" || pattern == name;
+        covers(&self.group, group) && covers(&self.resource, resource)
     }
 }
 
