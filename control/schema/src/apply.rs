@@ -22,13 +22,14 @@ use std::sync::LazyLock;
 use serde_json::{Map, Value};
 
 use crate::status::ApiError;
+use crate::typed;
 use crate::types::TypeRef;
 pub use configuration::{apply, apply_across};
 pub use handover::{inherit_owners, owners, taken_over};
 pub use last_applied::{
     ANNOTATION as LAST_APPLIED, encode as encode_last_applied, read as read_last_applied,
 };
-use managed::Entry;
+use managed::{Entry, Operation};
 use set::FieldSet;
 pub use versions::Versions;
 use versions::{Changes, SamePaths, Scheme};
@@ -76,14 +77,14 @@ impl<'a> Writer<'a> {
     /// The fields that are reset for requests to `status` that cannot change metadata.
     pub const STATUS_RESETS: &'static [&'static [&'static str]] = &[&["metadata"], &["spec"]];
 
-    fn entry(&self, is_apply: bool, fields: FieldSet<'a>) -> Entry<'a> {
+    fn entry(&self, operation: Operation, fields: FieldSet<'a>) -> Entry<'a> {
         Entry {
             manager: if self.manager.is_empty() {
                 "unknown"
             } else {
                 self.manager
             },
-            is_apply,
+            operation,
             api_version: self.api_version,
             subresource: self.subresource,
             // Upstream loses the time when it copies an entry from a Scale to its object.
@@ -142,16 +143,14 @@ pub fn without_managed_fields(object: &Value) -> Value {
 
 /// Puts `before` back if the object's `managedFields` cannot be read, and returns why not.
 pub fn restore_invalid_managers(object: &mut Value, before: Option<Value>) -> Option<String> {
-    let why = managed::decode(managed_fields(object)).err()?;
+    let error = managed::decode(managed_fields(object)).err()?;
     set_managed_fields(object, before);
-    Some(why)
+    Some(error.to_string())
 }
 
 fn managed_fields(object: &Value) -> Option<&Value> {
-    object
-        .get("metadata")?
-        .get("managedFields")
-        .filter(|list| !list.is_null())
+    let list = typed::metadata(object).managed_fields();
+    list.is_present().then_some(list.json())
 }
 
 fn set_managed_fields(object: &mut Value, list: Option<Value>) {
@@ -239,7 +238,7 @@ fn record_update<'a>(entries: &mut Vec<Entry<'a>>, changes: Changes<'a>, writer:
 
     let changed = changes.own.changed;
     if !changed.is_empty() {
-        managed::add_update(entries, writer.entry(false, changed));
+        managed::add_update(entries, writer.entry(Operation::Update, changed));
     }
     entries.retain(|entry| !entry.fields.is_empty());
 }

@@ -4,6 +4,7 @@
 //! sometimes on text.
 
 use std::borrow::Cow;
+use std::fmt;
 
 use serde_json::{Map, Value, json};
 
@@ -45,6 +46,12 @@ pub struct FieldError {
     pub field: String,
     /// The message lacks the field, as in `Required value` or `Invalid value: "x": must be …`.
     pub message: String,
+}
+
+impl fmt::Display for FieldError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.field, self.message)
+    }
 }
 
 impl FieldError {

@@ -5,6 +5,7 @@
 //! field paths are those of `k8s.io/apiextensions-apiserver`. A write passes through [`decode`],
 //! [`apply_defaults`] and [`validate_object`].
 
+mod props;
 mod schema;
 
 mod path;
@@ -60,7 +61,9 @@ pub fn decode(object: &mut Value, schema: &Schema, origin: Origin) -> Result<Vec
     let mut unknown = coerce_own_metadata(object, origin)?;
     unknown.extend(prune(object, schema));
     prune_nulls(object, schema);
-    unknown.extend(metadata::coerce_embedded(object, schema, origin)?);
+
+    let embedded = metadata::coerce_embedded(object, schema, origin);
+    unknown.extend(embedded.map_err(|error| error.to_string())?);
     Ok(strict_errors(unknown))
 }
 
@@ -81,7 +84,8 @@ pub fn read_configuration(configuration: &mut Value) -> Result<Vec<StrictError>,
 /// validation, which refuses forbidden nulls.
 pub fn decode_applied(object: &mut Value, schema: &Schema) -> Result<(), String> {
     prune(object, schema);
-    metadata::coerce_embedded(object, schema, Origin::Request).map(drop)
+    let embedded = metadata::coerce_embedded(object, schema, Origin::Request);
+    embedded.map(drop).map_err(|error| error.to_string())
 }
 
 fn coerce_own_metadata(object: &mut Value, origin: Origin) -> Result<Vec<String>, String> {

@@ -4,14 +4,15 @@ use serde_json::Value;
 
 use super::conflict::{self, Conflict};
 use super::element::is_same;
+use super::managed::{self, Operation};
 use super::merge::merge;
 use super::prune::prune;
 use super::set::FieldSet;
 use super::versions::{Changes, SamePaths, Scheme, Versions};
 use super::walk::{compare, field_set};
 use super::{
-    Writer, failed, last_applied, managed, managed_fields, record_update, set_managed_fields,
-    unowned, validate, visible,
+    Writer, failed, last_applied, managed_fields, record_update, set_managed_fields, unowned,
+    validate, visible,
 };
 use crate::status::ApiError;
 use crate::types::TypeRef;
@@ -71,7 +72,7 @@ pub fn apply_across(
 
     let own = field_set(type_, applied).map_err(|e| failed("get field set", &e))?;
     let own = own.without_subtrees(&FieldSet::of_paths(writer.resets));
-    let mut entry = writer.entry(true, own);
+    let mut entry = writer.entry(Operation::Apply, own);
     // Taken out of the list, so that a manager never conflicts with itself.
     let last = entries
         .iter()

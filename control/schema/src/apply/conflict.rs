@@ -1,8 +1,9 @@
 //! Conflicts of an applied configuration with other managers.
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
-use super::managed::Entry;
+use super::managed::{Entry, Operation};
 use super::set::FieldSet;
 use super::versions::Changes;
 use crate::status::ApiError;
@@ -12,6 +13,14 @@ pub(super) struct Conflict<'a> {
     /// `"helm" using apps/v1`.
     manager: String,
     pub(super) fields: FieldSet<'a>,
+}
+
+/// One field of a conflict, in the details of a Status.
+#[derive(Serialize)]
+struct Cause {
+    reason: &'static str,
+    message: String,
+    field: String,
 }
 
 /// What the managers would lose, sorted by manager.
@@ -36,7 +45,7 @@ fn shown(entry: &Entry<'_>) -> String {
     if !entry.subresource.is_empty() {
         shown.push_str(&format!(" with subresource {:?}", entry.subresource));
     }
-    if !entry.is_apply {
+    if entry.operation == Operation::Update {
         shown.push_str(&format!(" using {}", entry.api_version));
     }
     shown
@@ -50,23 +59,20 @@ impl Conflict<'_> {
         for Conflict { manager, fields } in conflicts {
             lines.push(format!("conflicts with {manager}:"));
             for path in fields.paths() {
-                let message = format!("conflict with {manager}");
                 lines.push(format!("- {path}"));
-                causes.push(
-                    json!({"reason": "FieldManagerConflict", "message": message, "field": path}),
-                );
+                causes.push(Cause {
+                    reason: "FieldManagerConflict",
+                    message: format!("conflict with {manager}"),
+                    field: path,
+                });
             }
         }
 
         let message = match causes.as_slice() {
-            [one] => {
-                let text = |name: &str| one[name].as_str().unwrap_or_default().to_owned();
-                format!(
-                    "Apply failed with 1 conflict: {}: {}",
-                    text("message"),
-                    text("field")
-                )
-            }
+            [one] => format!(
+                "Apply failed with 1 conflict: {}: {}",
+                one.message, one.field
+            ),
             _ => format!(
                 "Apply failed with {} conflicts: {}",
                 causes.len(),
@@ -74,7 +80,7 @@ impl Conflict<'_> {
             ),
         };
         let mut error = ApiError::new(409, "Conflict", message);
-        error.details = Some(json!({"causes": Value::Array(causes)}));
+        error.details = Some(json!({"causes": causes}));
         error
     }
 }

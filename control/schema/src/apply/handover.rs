@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::last_applied::ANNOTATION;
-use super::managed::{self, Entry};
+use super::managed::{self, Entry, Operation};
 use super::set::FieldSet;
 use super::walk::compare;
 use super::{managed_fields, set_managed_fields};
@@ -20,7 +20,7 @@ pub fn owners<'a>(object: &'a Value, path: &[&str]) -> Vec<(&'a str, bool)> {
         entry.subresource.is_empty() && !entry.fields.intersection(&field).is_empty()
     });
     owning
-        .map(|entry| (entry.manager, entry.is_apply))
+        .map(|entry| (entry.manager, entry.operation == Operation::Apply))
         .collect()
 }
 
@@ -35,13 +35,13 @@ pub fn taken_over(object: &Value, manager: &str) -> Option<Value> {
             .into_iter()
             .partition(|entry| {
                 entry.subresource.is_empty()
-                    && !entry.is_apply
+                    && entry.operation == Operation::Update
                     && holders.contains(&(entry.manager, false))
             });
 
     let applying = |manager, fields| Entry {
         manager,
-        is_apply: true,
+        operation: Operation::Apply,
         fields,
         ..former[0].clone()
     };

@@ -10,6 +10,7 @@ use super::conflict::Conflict;
 use super::walk::{Comparison, compare, field_set};
 use super::{Writer, validate};
 use crate::limits;
+use crate::typed;
 use crate::types::TypeRef;
 
 /// kubectl's copy of the last manifest.
@@ -68,12 +69,8 @@ pub fn encode(applied: &Value) -> String {
 }
 
 fn last_applied(object: &Value) -> Option<&str> {
-    object
-        .get("metadata")?
-        .get("annotations")?
-        .get(ANNOTATION)?
-        .as_str()
-        .filter(|text| !text.is_empty())
+    let text = typed::metadata(object).annotations().get(ANNOTATION)?;
+    (!text.is_empty()).then_some(text)
 }
 
 /// Sets the annotation to the applied configuration if the object has one. Drops it if it would be

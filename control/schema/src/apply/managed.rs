@@ -4,9 +4,10 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value, json};
 
-use super::set::FieldSet;
+use super::set::{FieldSet, FieldsError};
 use super::walk::items;
 use crate::limits;
+use crate::typed::meta_v1::ManagedFieldsEntry;
 
 /// Receives the fields of the oldest updates once there are too many entries.
 const ANCIENT: &str = "ancient-changes";
@@ -14,8 +15,7 @@ const ANCIENT: &str = "ancient-changes";
 #[derive(Clone, Debug)]
 pub(super) struct Entry<'a> {
     pub(super) manager: &'a str,
-    /// Whether the entry comes from a server-side apply. Other writes are updates.
-    pub(super) is_apply: bool,
+    pub(super) operation: Operation,
     pub(super) api_version: &'a str,
     pub(super) subresource: &'a str,
     /// RFC 3339 in UTC, without fractions, so that the order of texts is that of times.
@@ -23,45 +23,93 @@ pub(super) struct Entry<'a> {
     pub(super) fields: FieldSet<'a>,
 }
 
-impl<'a> Entry<'a> {
-    /// Manager, whether by update, API version and subresource tell entries apart. A manager
-    /// applies in one API version at a time.
-    pub(super) fn identity(&self) -> (&'a str, bool, &'a str, &'a str) {
-        let api_version = if self.is_apply { "" } else { self.api_version };
-        (self.manager, !self.is_apply, api_version, self.subresource)
+/// How a manager has written. Applies sort first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Operation {
+    /// A server-side apply.
+    Apply,
+    /// Any other write.
+    Update,
+}
+
+/// What tells entries apart. Conflicts are reported in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Identity<'a> {
+    manager: &'a str,
+    operation: Operation,
+    /// Empty for an apply, because a manager applies in one API version at a time.
+    api_version: &'a str,
+    subresource: &'a str,
+}
+
+/// Why `managedFields` cannot be read. `at` is the index of the entry.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DecodeError {
+    #[error("operation must be `Apply` or `Update`")]
+    Operation,
+    #[error("apiVersion must not be empty")]
+    NoApiVersion,
+    #[error("missing fieldsType in managed fields entry {at}")]
+    NoFieldsType { at: usize },
+    #[error("invalid fieldsType {found:?} in managed fields entry {at}")]
+    FieldsType { at: usize, found: String },
+    #[error(transparent)]
+    Fields(#[from] FieldsError),
+}
+
+impl Operation {
+    fn named(name: &str) -> Option<Self> {
+        [Self::Apply, Self::Update]
+            .into_iter()
+            .find(|known| known.name() == name)
     }
 
-    fn decode(at: usize, entry: &'a Value) -> Result<Self, String> {
-        let text = |name: &str| entry.get(name).and_then(Value::as_str).unwrap_or_default();
-        let is_apply = match text("operation") {
-            "Apply" => true,
-            "Update" => false,
-            _ => return Err("operation must be `Apply` or `Update`".to_owned()),
-        };
-        if text("apiVersion").is_empty() {
-            return Err("apiVersion must not be empty".to_owned());
+    fn name(self) -> &'static str {
+        match self {
+            Self::Apply => "Apply",
+            Self::Update => "Update",
         }
-        match text("fieldsType") {
+    }
+}
+
+impl<'a> Entry<'a> {
+    pub(super) fn identity(&self) -> Identity<'a> {
+        Identity {
+            manager: self.manager,
+            operation: self.operation,
+            api_version: match self.operation {
+                Operation::Apply => "",
+                Operation::Update => self.api_version,
+            },
+            subresource: self.subresource,
+        }
+    }
+
+    fn decode(at: usize, entry: ManagedFieldsEntry<'a>) -> Result<Self, DecodeError> {
+        let operation = Operation::named(entry.operation()).ok_or(DecodeError::Operation)?;
+        if entry.api_version().is_empty() {
+            return Err(DecodeError::NoApiVersion);
+        }
+        match entry.fields_type() {
             "FieldsV1" => {}
-            "" => return Err(format!("missing fieldsType in managed fields entry {at}")),
+            "" => return Err(DecodeError::NoFieldsType { at }),
             other => {
-                return Err(format!(
-                    "invalid fieldsType {other:?} in managed fields entry {at}"
-                ));
+                let found = other.to_owned();
+                return Err(DecodeError::FieldsType { at, found });
             }
         }
 
-        let fields = entry.get("fieldsV1").filter(|fields| !fields.is_null());
+        let fields = match entry.fields_v1() {
+            Value::Null => FieldSet::default(),
+            fields => FieldSet::decode(fields)?,
+        };
         Ok(Self {
-            manager: text("manager"),
-            is_apply,
-            api_version: text("apiVersion"),
-            subresource: text("subresource"),
-            time: Some(text("time")).filter(|time| !time.is_empty()),
-            fields: fields
-                .map(FieldSet::decode)
-                .transpose()?
-                .unwrap_or_default(),
+            manager: entry.manager(),
+            operation,
+            api_version: entry.api_version(),
+            subresource: entry.subresource(),
+            time: entry.time().filter(|time| !time.is_empty()),
+            fields,
         })
     }
 
@@ -71,10 +119,7 @@ impl<'a> Entry<'a> {
         if !self.manager.is_empty() {
             add("manager", self.manager.into());
         }
-        add(
-            "operation",
-            if self.is_apply { "Apply" } else { "Update" }.into(),
-        );
+        add("operation", self.operation.name().into());
         add("apiVersion", self.api_version.into());
         if let Some(time) = self.time {
             add("time", time.into());
@@ -89,11 +134,11 @@ impl<'a> Entry<'a> {
 }
 
 /// Reads `metadata.managedFields`. Of several entries with one identity, the last counts.
-pub(super) fn decode(list: Option<&Value>) -> Result<Vec<Entry<'_>>, String> {
+pub(super) fn decode(list: Option<&Value>) -> Result<Vec<Entry<'_>>, DecodeError> {
     let decoded = items(list)
         .iter()
         .enumerate()
-        .map(|(at, entry)| Entry::decode(at, entry));
+        .map(|(at, entry)| Entry::decode(at, ManagedFieldsEntry::of(entry)));
     let mut entries = decoded.collect::<Result<Vec<_>, _>>()?;
 
     let mut seen = HashSet::new();
@@ -106,7 +151,7 @@ pub(super) fn decode(list: Option<&Value>) -> Result<Vec<Entry<'_>>, String> {
 /// The value of `metadata.managedFields`; `None` without entries.
 pub(super) fn encode(mut entries: Vec<Entry<'_>>) -> Option<Value> {
     entries
-        .sort_unstable_by_key(|e| (!e.is_apply, e.time, e.manager, e.api_version, e.subresource));
+        .sort_unstable_by_key(|e| (e.operation, e.time, e.manager, e.api_version, e.subresource));
     if entries.is_empty() {
         None
     } else {
@@ -138,7 +183,7 @@ pub(super) fn add_update<'a>(entries: &mut Vec<Entry<'a>>, update: Entry<'a>) {
 pub(super) fn join_ancient(entries: &mut Vec<Entry<'_>>) {
     let mut surplus = entries
         .iter()
-        .filter(|e| !e.is_apply)
+        .filter(|entry| entry.operation == Operation::Update)
         .count()
         .saturating_sub(limits::UPDATE_MANAGERS_MAX);
     if surplus == 0 {
@@ -148,7 +193,7 @@ pub(super) fn join_ancient(entries: &mut Vec<Entry<'_>>) {
     // An existing joined entry sorts first, so that it takes in the others.
     entries.sort_unstable_by_key(|e| {
         (
-            e.is_apply,
+            e.operation == Operation::Apply,
             e.manager != ANCIENT,
             e.time,
             e.manager,
@@ -164,7 +209,7 @@ pub(super) fn join_ancient(entries: &mut Vec<Entry<'_>>) {
             .entry(next.api_version)
             .or_insert(kept.len());
         match kept.get_mut(first) {
-            Some((first, joining)) if surplus > 0 && !next.is_apply => {
+            Some((first, joining)) if surplus > 0 && next.operation == Operation::Update => {
                 first.manager = ANCIENT;
                 first.subresource = "";
                 first.time = next.time;

@@ -19,6 +19,15 @@ pub(super) struct FieldSet<'a> {
     children: Vec<(Element<'a>, FieldSet<'a>)>,
 }
 
+/// Why `fieldsV1` cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FieldsError {
+    #[error("expected an object of fields")]
+    NotAnObject,
+    #[error("{0}")]
+    Key(String),
+}
+
 impl<'a> FieldSet<'a> {
     /// Makes a set with only the field at this place.
     pub(super) fn member() -> Self {
@@ -184,20 +193,20 @@ impl<'a> FieldSet<'a> {
     }
 
     /// Reads `fieldsV1`.
-    pub(super) fn decode(fields: &'a Value) -> Result<Self, String> {
+    pub(super) fn decode(fields: &'a Value) -> Result<Self, FieldsError> {
         let mut set = Self::decode_level(fields)?;
         set.is_member = false;
         Ok(set)
     }
 
-    fn decode_level(fields: &'a Value) -> Result<Self, String> {
-        let fields = fields.as_object().ok_or("expected an object of fields")?;
+    fn decode_level(fields: &'a Value) -> Result<Self, FieldsError> {
+        let fields = fields.as_object().ok_or(FieldsError::NotAnObject)?;
         let mut children = Vec::with_capacity(fields.len());
         for (key, inner) in fields.iter().filter(|(key, _)| *key != ".") {
             match Element::parse(key) {
                 Ok(element) => children.push((element, Self::decode_level(inner)?)),
                 Err(NotRead::Unknown) => {}
-                Err(NotRead::Invalid(why)) => return Err(why),
+                Err(NotRead::Invalid(why)) => return Err(FieldsError::Key(why)),
             }
         }
 
@@ -303,7 +312,9 @@ mod tests {
         );
         assert!(FieldSet::decode(&json!({})).unwrap().is_empty());
 
-        let error = FieldSet::decode(&json!({"f:a": {"x": {}}})).unwrap_err();
+        let error = FieldSet::decode(&json!({"f:a": {"x": {}}}))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("2 characters long"), "{error}");
     }
 }

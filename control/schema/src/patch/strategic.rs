@@ -26,6 +26,32 @@ type Object = Map<String, Value>;
 /// Schema of an object, if known.
 type Schema = Option<&'static Message>;
 
+/// The value of `$patch`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Directive {
+    Delete,
+    Replace,
+    /// Upstream knows it, but does not implement it.
+    Merge,
+    Unknown,
+}
+
+impl Directive {
+    /// The directive of an object or a list item, if it has one.
+    pub(super) fn of(object: &Value) -> Option<Self> {
+        object.get(PATCH).map(Self::read)
+    }
+
+    fn read(directive: &Value) -> Self {
+        match directive.as_str() {
+            Some("delete") => Self::Delete,
+            Some("replace") => Self::Replace,
+            Some("merge") => Self::Merge,
+            _ => Self::Unknown,
+        }
+    }
+}
+
 pub(super) fn apply(doc: Value, patch: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
     let Some(schema) = Table::get().kind(gvk) else {
         return Err(ApiError::unsupported_media_type(
@@ -47,10 +73,10 @@ fn merge_object(
     schema: Schema,
 ) -> Result<Object, ApiError> {
     if let Some(directive) = patch.shift_remove(PATCH) {
-        return match directive.as_str() {
-            Some("replace") => Ok(without_directives(patch)),
-            Some("delete") => Ok(Object::new()),
-            _ => {
+        return match Directive::read(&directive) {
+            Directive::Replace => Ok(without_directives(patch)),
+            Directive::Delete => Ok(Object::new()),
+            Directive::Merge | Directive::Unknown => {
                 patch.insert(PATCH.to_owned(), directive);
                 Err(unknown_directive(&Value::Object(patch)))
             }
@@ -154,9 +180,9 @@ fn apply_item_directives(
     let mut plain = Vec::with_capacity(change.len());
     let mut deleted = HashSet::new();
     for item in change {
-        match item.get(PATCH) {
+        match Directive::of(&item) {
             None => plain.push(item),
-            Some(Value::String(directive)) if directive == "delete" => {
+            Some(Directive::Delete) => {
                 deleted.insert(
                     Identity::Field(key)
                         .id(&item)
@@ -164,15 +190,15 @@ fn apply_item_directives(
                 );
             }
             // The caller has seen this directive, and replaces the list.
-            Some(Value::String(directive)) if directive == "replace" => {}
-            Some(Value::String(directive)) if directive == "merge" => {
+            Some(Directive::Replace) => {}
+            Some(Directive::Merge) => {
                 return Err(ApiError::new(
                     500,
                     "",
                     "merging lists cannot yet be specified in the patch",
                 ));
             }
-            Some(_) => return Err(unknown_directive(&item)),
+            Some(Directive::Unknown) => return Err(unknown_directive(&item)),
         }
     }
 
@@ -289,7 +315,7 @@ fn merge_ordered_lists(
 /// Items of a patched list must follow its `$setElementOrder`.
 fn check_order(change: &[Value], order: &[Value], by: Identity) -> Result<(), ApiError> {
     let mut positions = order.iter().map(|place| by.id(place));
-    for item in change.iter().filter(|item| item.get(PATCH).is_none()) {
+    for item in change.iter().filter(|item| Directive::of(item).is_none()) {
         let id = by.id(item);
         if id.is_none() || !positions.any(|place| place == id) {
             return Err(ApiError::bad_request(
@@ -371,13 +397,7 @@ fn unknown_directive(map: &Value) -> ApiError {
 fn cleaned(value: Value) -> Option<Value> {
     match value {
         Value::Null => None,
-        Value::Object(map)
-            if map
-                .get(PATCH)
-                .is_some_and(|directive| directive == "delete") =>
-        {
-            None
-        }
+        _ if Directive::of(&value) == Some(Directive::Delete) => None,
         Value::Object(map) => Some(Value::Object(without_directives(map))),
         Value::Array(items) => Some(Value::Array(
             items
@@ -391,7 +411,7 @@ fn cleaned(value: Value) -> Option<Value> {
 }
 
 fn replaces_list(item: &Value) -> bool {
-    item[PATCH] == "replace"
+    Directive::of(item) == Some(Directive::Replace)
 }
 
 fn without_directives(map: Object) -> Object {

@@ -7,7 +7,7 @@
 use serde_json::{Map, Value, json};
 
 use super::strategic::{
-    DELETE_FROM_PRIMITIVE_LIST, PATCH, RETAIN_KEYS, SET_ELEMENT_ORDER, message_of,
+    DELETE_FROM_PRIMITIVE_LIST, Directive, PATCH, RETAIN_KEYS, SET_ELEMENT_ORDER, message_of,
 };
 use crate::table::{Field, Message, Strategy};
 
@@ -186,7 +186,8 @@ pub fn ambiguous_list(patch: &Value) -> Option<&str> {
         let changes = items(&patch[name]);
         let is_deleted = |id: &Value| {
             changes.iter().any(|change| {
-                change[PATCH] == "delete" && fields(id).all(|(key, value)| change[key] == *value)
+                Directive::of(change) == Some(Directive::Delete)
+                    && fields(id).all(|(key, value)| change[key] == *value)
             })
         };
         let mut ids = order.iter().enumerate();

@@ -22,7 +22,7 @@ mod warnings;
 
 use std::collections::HashSet;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 pub use approval::Approval;
 pub use warnings::definition_warnings;
@@ -36,23 +36,28 @@ type Spec<'a> = v1::CustomResourceDefinitionSpec<'a>;
 
 /// Fills in a definition's defaults. The storage version also becomes one of the stored versions.
 pub fn default_definition(definition: &mut Value) {
-    let kind = Definition::of(definition).spec().names().kind().to_owned();
-    let Some(spec) = definition.get_mut("spec").and_then(Value::as_object_mut) else {
-        return;
-    };
+    let mut edited = Definition::edit(definition);
+    let mut spec = edited.spec();
 
-    if let Some(names) = spec.get_mut("names").and_then(Value::as_object_mut)
-        && !kind.is_empty()
-    {
-        fill(names, "singular", kind.to_lowercase().into());
-        fill(names, "listKind", format!("{kind}List").into());
+    let kind = spec.view().names().kind().to_owned();
+    if !kind.is_empty() {
+        spec.names()
+            .singular()
+            .set_default_zero(kind.to_lowercase());
+        spec.names()
+            .list_kind()
+            .set_default_zero(format!("{kind}List"));
     }
 
-    fill(spec, "conversion", json!({"strategy": "None"}));
-    let service = spec["conversion"].pointer_mut("/webhook/clientConfig/service");
-    if let Some(service) = service.and_then(Value::as_object_mut) {
-        fill(service, "port", 443.into());
+    if !spec.view().conversion().is_present() {
+        spec.conversion().create().strategy().set("None");
     }
+    spec.conversion()
+        .webhook()
+        .client_config()
+        .service()
+        .port()
+        .set_default(443);
 
     let versions = Definition::of(definition).spec().versions();
     let storage = versions.iter().find(|version| version.storage());
@@ -73,15 +78,6 @@ pub fn default_definition(definition: &mut Value) {
         && !stored.contains(&storage)
     {
         stored.push(storage);
-    }
-}
-
-fn fill(map: &mut Map<String, Value>, name: &str, default: Value) {
-    if map
-        .get(name)
-        .is_none_or(|value| value.is_null() || value == "")
-    {
-        map.insert(name.to_owned(), default);
     }
 }
 

@@ -4,12 +4,43 @@ use std::fmt::Write as _;
 
 use super::schema::{Additional, Schema};
 
-/// The normalized path (`spec.ports[http]`) and the schema of its value.
+/// How a path may name its fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Notation {
+    Dots,
+    DotsAndBrackets,
+}
+
+/// The field that a path leads to.
+pub(super) struct Resolved<'s> {
+    /// The normalized path, such as `spec.ports[http]`.
+    pub(super) path: String,
+    pub(super) schema: &'s Schema,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PathError {
+    #[error("unexpected end of JSON path")]
+    UnexpectedEnd,
+    #[error("array notation is not allowed")]
+    Brackets,
+    #[error("expected [ or . but got: {0}")]
+    NoDelimiter(String),
+    #[error("expected single quoted string but got {0}")]
+    NotQuoted(String),
+    #[error("expected ] but got {0}")]
+    NotClosed(char),
+    #[error("invalid string literal: invalid escape char \\{0}")]
+    InvalidEscape(String),
+    #[error("does not refer to a valid field")]
+    UnknownField,
+}
+
 pub(super) fn resolve<'s>(
     path: &str,
     schema: &'s Schema,
-    allows_brackets: bool,
-) -> Result<(String, &'s Schema), String> {
+    notation: Notation,
+) -> Result<Resolved<'s>, PathError> {
     let mut found = String::new();
     let mut schema = schema;
     let mut rest = path;
@@ -23,12 +54,12 @@ pub(super) fn resolve<'s>(
                 end
             };
             if end == 0 {
-                return Err("unexpected end of JSON path".to_owned());
+                return Err(PathError::UnexpectedEnd);
             }
             (after[..end].to_owned(), &after[end..])
         } else if let Some(after) = rest.strip_prefix('[') {
-            if !allows_brackets {
-                return Err("array notation is not allowed".to_owned());
+            if notation == Notation::Dots {
+                return Err(PathError::Brackets);
             }
             quoted_name(after)?
         } else {
@@ -36,36 +67,38 @@ pub(super) fn resolve<'s>(
                 .find(['.', '[', ']'])
                 .filter(|end| *end > 0)
                 .unwrap_or(rest.len());
-            return Err(format!("expected [ or . but got: {}", &rest[..end]));
+            return Err(PathError::NoDelimiter(rest[..end].to_owned()));
         };
 
         schema = step(schema, &name, &mut found)?;
         rest = after;
     }
-    Ok((found, schema))
+    Ok(Resolved {
+        path: found,
+        schema,
+    })
 }
 
-fn step<'s>(schema: &'s Schema, name: &str, found: &mut String) -> Result<&'s Schema, String> {
-    let unknown = || "does not refer to a valid field".to_owned();
+fn step<'s>(schema: &'s Schema, name: &str, found: &mut String) -> Result<&'s Schema, PathError> {
     if schema.properties().len() > 0 {
         let separator = if found.is_empty() { "" } else { "." };
         _ = write!(found, "{separator}{name}");
-        return schema.property(name).ok_or_else(unknown);
+        return schema.property(name).ok_or(PathError::UnknownField);
     }
     let Additional::Schema(schema) = &schema.additional else {
-        return Err(unknown());
+        return Err(PathError::UnknownField);
     };
     _ = write!(found, "[{name}]");
     Ok(schema)
 }
 
 /// Reads the `'name']` that follows a `[`.
-fn quoted_name(text: &str) -> Result<(String, &str), String> {
+fn quoted_name(text: &str) -> Result<(String, &str), PathError> {
     let unexpected = || {
         let end = text.find(['.', '[', ']']).unwrap_or(text.len());
         match &text[..end] {
-            "" => "unexpected end of JSON path".to_owned(),
-            other => format!("expected single quoted string but got {other}"),
+            "" => PathError::UnexpectedEnd,
+            other => PathError::NotQuoted(other.to_owned()),
         }
     };
     let inner = text.strip_prefix('\'').ok_or_else(unexpected)?;
@@ -77,8 +110,8 @@ fn quoted_name(text: &str) -> Result<(String, &str), String> {
             '\'' => {
                 let rest = &inner[at + 1..];
                 let missing = || match rest.chars().next() {
-                    None => "unexpected end of JSON path".to_owned(),
-                    Some(other) => format!("expected ] but got {other}"),
+                    None => PathError::UnexpectedEnd,
+                    Some(other) => PathError::NotClosed(other),
                 };
                 return Ok((name, rest.strip_prefix(']').ok_or_else(missing)?));
             }
@@ -93,7 +126,7 @@ fn quoted_name(text: &str) -> Result<(String, &str), String> {
                 Some(c @ ('\'' | '\\')) => name.push(c),
                 other => {
                     let c = other.map(String::from).unwrap_or_default();
-                    return Err(format!("invalid string literal: invalid escape char \\{c}"));
+                    return Err(PathError::InvalidEscape(c));
                 }
             },
             c => name.push(c),
@@ -106,6 +139,7 @@ fn quoted_name(text: &str) -> Result<(String, &str), String> {
 mod tests {
     use serde_json::json;
 
+    use super::Notation::{Dots, DotsAndBrackets};
     use super::*;
 
     #[test]
@@ -114,25 +148,43 @@ mod tests {
             "spec": {"properties": {"a.b": {"type": "string"}, "labels": {"additionalProperties": {"type": "string"}}}},
         }}))
         .unwrap();
-        for (path, allows_brackets, expected) in [
-            (".spec.labels", false, Ok("spec.labels")),
-            (".spec['a.b']", true, Ok("spec.a.b")),
-            (".spec.labels['it\\'s']", true, Ok("spec.labels[it's]")),
+        for (path, notation, expected) in [
+            (".spec.labels", Dots, Ok("spec.labels")),
+            (".spec['a.b']", DotsAndBrackets, Ok("spec.a.b")),
+            (
+                ".spec.labels['it\\'s']",
+                DotsAndBrackets,
+                Ok("spec.labels[it's]"),
+            ),
             (
                 ".spec.labels['x']",
-                false,
+                Dots,
                 Err("array notation is not allowed"),
             ),
-            (".spec.other", true, Err("does not refer to a valid field")),
+            (
+                ".spec.other",
+                DotsAndBrackets,
+                Err("does not refer to a valid field"),
+            ),
             (
                 ".spec.labels[0]",
-                true,
+                DotsAndBrackets,
                 Err("expected single quoted string but got 0"),
             ),
-            ("spec", true, Err("expected [ or . but got: spec")),
-            (".spec.", true, Err("unexpected end of JSON path")),
+            (
+                "spec",
+                DotsAndBrackets,
+                Err("expected [ or . but got: spec"),
+            ),
+            (
+                ".spec.",
+                DotsAndBrackets,
+                Err("unexpected end of JSON path"),
+            ),
         ] {
-            let found = resolve(path, &schema, allows_brackets).map(|(found, _)| found);
+            let found = resolve(path, &schema, notation)
+                .map(|found| found.path)
+                .map_err(|error| error.to_string());
             assert_eq!(
                 found,
                 expected.map(str::to_owned).map_err(str::to_owned),

@@ -12,6 +12,7 @@ use crate::limits;
 use crate::status::FieldError;
 use crate::strict;
 use crate::table::Table;
+use crate::typed::meta_v1::ObjectMeta;
 
 /// Where an object comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +86,7 @@ pub(super) fn coerce_embedded(
     value: &mut Value,
     schema: &Schema,
     origin: Origin,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, FieldError> {
     let mut unknown = Vec::new();
     coerce(value, schema, &Path::Root, origin, &mut unknown)?;
     unknown.sort_unstable();
@@ -99,7 +100,7 @@ fn coerce(
     path: &Path<'_>,
     origin: Origin,
     unknown: &mut Vec<String>,
-) -> Result<(), String> {
+) -> Result<(), FieldError> {
     match value {
         Value::Object(map) => {
             if schema.is_embedded_resource {
@@ -132,26 +133,25 @@ fn coerce_resource(
     path: &Path<'_>,
     origin: Origin,
     unknown: &mut Vec<String>,
-) -> Result<(), String> {
-    let text = |error: FieldError| format!("{}: {}", error.field, error.message);
+) -> Result<(), FieldError> {
     for name in ["apiVersion", "kind"] {
         let Some(value) = map.get(name).filter(|value| !value.is_string()) else {
             continue;
         };
         // A stored object must stay readable, so it only loses the field.
         if origin == Origin::Request {
-            return Err(text(errors::invalid(
+            return Err(errors::invalid(
                 &path.field(name),
                 value,
                 "must be a string",
-            )));
+            ));
         }
         map.shift_remove(name);
     }
 
     let before = map.get("metadata").cloned().unwrap_or_default();
     let found = coerce_metadata(map, path, origin)
-        .map_err(|why| text(errors::invalid(&path.field("metadata"), &before, &why)))?;
+        .map_err(|why| errors::invalid(&path.field("metadata"), &before, &why))?;
     if unknown.len() < limits::STRICT_ERRORS_MAX {
         unknown.extend(found);
     }
@@ -225,92 +225,86 @@ pub(super) fn validate_at(
 }
 
 fn validate_resource(map: &Map<String, Value>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    for name in ["apiVersion", "kind"] {
-        let field = path.field(name);
-        let why = match map.get(name) {
-            None => {
-                errors.push(FieldError::required(&field, ""));
-                continue;
-            }
-            Some(Value::String(text)) if text.is_empty() => Some("must not be empty".to_owned()),
-            Some(Value::String(text)) if name == "apiVersion" => (text.matches('/').count() > 1)
-                .then(|| format!("unexpected GroupVersion string: {text}")),
-            Some(Value::String(text)) => names::dns1035_label(&text.to_lowercase())
-                .map(|why| format!("may have mixed case, but should otherwise match: {why}")),
-            Some(_) => Some("must be a string".to_owned()),
-        };
-        if let Some(why) = why {
-            errors.push(errors::invalid(&field, &map[name], &why));
-        }
-    }
+    validate_text(map, "apiVersion", malformed_api_version, path, errors);
+    validate_text(map, "kind", malformed_kind, path, errors);
 
     if let Some(metadata) = map.get("metadata") {
-        validate_object_meta(metadata, &path.field("metadata"), errors);
+        validate_object_meta(ObjectMeta::of(metadata), &path.field("metadata"), errors);
+    }
+}
+
+/// Validates a required string. `malformed` says what is wrong with one that is not empty.
+fn validate_text(
+    map: &Map<String, Value>,
+    name: &str,
+    malformed: fn(&str) -> Option<String>,
+    path: &Path<'_>,
+    errors: &mut Vec<FieldError>,
+) {
+    let field = path.field(name);
+    let Some(value) = map.get(name) else {
+        errors.push(FieldError::required(&field, ""));
+        return;
+    };
+
+    let why = match value.as_str() {
+        None => Some("must be a string".to_owned()),
+        Some("") => Some("must not be empty".to_owned()),
+        Some(text) => malformed(text),
+    };
+    errors.extend(why.map(|why| errors::invalid(&field, value, &why)));
+}
+
+fn malformed_api_version(text: &str) -> Option<String> {
+    (text.matches('/').count() > 1).then(|| format!("unexpected GroupVersion string: {text}"))
+}
+
+fn malformed_kind(text: &str) -> Option<String> {
+    let why = names::dns1035_label(&text.to_lowercase())?;
+    Some(format!(
+        "may have mixed case, but should otherwise match: {why}"
+    ))
+}
+
+fn validate_object_meta(metadata: ObjectMeta<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
+    let mut check = |field: &str, text: &str, malformed: fn(&str) -> Option<String>| {
+        if let Some(why) = malformed(text) {
+            errors.push(errors::invalid(&path.field(field), &text.into(), &why));
+        }
+    };
+
+    check("generateName", metadata.generate_name(), malformed_prefix);
+    check("name", metadata.name(), malformed_name);
+    if !metadata.namespace().is_empty() {
+        check("namespace", metadata.namespace(), names::dns1123_label);
+    }
+
+    for (key, value) in metadata.labels().iter() {
+        check("labels", key, names::qualified_name);
+        check("labels", value, names::label_value);
+    }
+    for key in metadata.annotations().keys() {
+        check("annotations", key, |key| {
+            names::qualified_name(&key.to_lowercase())
+        });
+    }
+
+    let finalizers = metadata.finalizers().as_slice();
+    for finalizer in finalizers.iter().filter_map(Value::as_str) {
+        check("finalizers", finalizer, names::qualified_name);
     }
 }
 
 /// Names of embedded resources only have to be usable in a path, because their kind's rules are
 /// unknown.
-fn validate_object_meta(metadata: &Value, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    for name in ["generateName", "name"] {
-        let text = metadata[name].as_str().unwrap_or_default();
-        let why = match text {
-            "." | ".." if name == "name" => format!("may not be '{text}'"),
-            _ => match ['/', '%'].into_iter().find(|c| text.contains(*c)) {
-                Some(c) => format!("may not contain '{c}'"),
-                None => continue,
-            },
-        };
-        errors.push(errors::invalid(&path.field(name), &text.into(), &why));
+fn malformed_name(name: &str) -> Option<String> {
+    match name {
+        "." | ".." => Some(format!("may not be '{name}'")),
+        _ => malformed_prefix(name),
     }
+}
 
-    if let Some(namespace) = metadata["namespace"]
-        .as_str()
-        .filter(|namespace| !namespace.is_empty())
-        && let Some(why) = names::dns1123_label(namespace)
-    {
-        errors.push(errors::invalid(
-            &path.field("namespace"),
-            &namespace.into(),
-            &why,
-        ));
-    }
-
-    for (name, check) in [
-        (
-            "labels",
-            names::qualified_name as fn(&str) -> Option<String>,
-        ),
-        ("annotations", |key| {
-            names::qualified_name(&key.to_lowercase())
-        }),
-    ] {
-        let field = path.field(name);
-        for (key, value) in metadata[name].as_object().into_iter().flatten() {
-            if let Some(why) = check(key) {
-                errors.push(errors::invalid(&field, &key.as_str().into(), &why));
-            }
-            let text = value.as_str().unwrap_or_default();
-            if name == "labels"
-                && let Some(why) = names::label_value(text)
-            {
-                errors.push(errors::invalid(&field, &text.into(), &why));
-            }
-        }
-    }
-
-    for finalizer in metadata["finalizers"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-    {
-        if let Some(why) = names::qualified_name(finalizer) {
-            errors.push(errors::invalid(
-                &path.field("finalizers"),
-                &finalizer.into(),
-                &why,
-            ));
-        }
-    }
+fn malformed_prefix(prefix: &str) -> Option<String> {
+    let found = ['/', '%'].into_iter().find(|c| prefix.contains(*c))?;
+    Some(format!("may not contain '{found}'"))
 }

@@ -11,6 +11,40 @@ use super::*;
 const CASES: &str = include_str!("../../oracle/structural/cases.yaml");
 const ANSWERS: &str = include_str!("../../oracle/structural/answers.json");
 
+/// The questions, in the order of their answers.
+#[derive(Deserialize)]
+struct Cases {
+    schemas: HashMap<String, Value>,
+    objects: Vec<ObjectCase>,
+    costs: Vec<CostCase>,
+    definitions: Vec<DefinitionCase>,
+}
+
+#[derive(Deserialize)]
+struct ObjectCase {
+    name: String,
+    /// One of [`Cases::schemas`].
+    schema: String,
+    #[serde(default)]
+    object: Value,
+    old: Option<Value>,
+}
+
+#[derive(Deserialize)]
+struct CostCase {
+    schema: Value,
+    rules: Vec<String>,
+}
+
+/// The definitions are given as changes to a valid one.
+#[derive(Deserialize)]
+struct DefinitionCase {
+    name: String,
+    #[serde(default)]
+    change: Value,
+    old: Option<Value>,
+}
+
 /// What Kubernetes answered to a case.
 #[derive(Debug, Deserialize)]
 struct Answer {
@@ -24,8 +58,9 @@ struct Answer {
     value: Value,
 }
 
-fn cases() -> Value {
-    crate::strict::plain_yaml(CASES.as_bytes()).unwrap()
+fn cases() -> Cases {
+    let cases = crate::strict::plain_yaml(CASES.as_bytes()).unwrap();
+    serde_json::from_value(cases).unwrap()
 }
 
 fn answers(kind: &str) -> Vec<Answer> {
@@ -34,10 +69,7 @@ fn answers(kind: &str) -> Vec<Answer> {
 }
 
 fn sorted(errors: &[FieldError]) -> Vec<String> {
-    let mut texts: Vec<String> = errors
-        .iter()
-        .map(|e| format!("{}: {}", e.field, e.message))
-        .collect();
+    let mut texts: Vec<String> = errors.iter().map(FieldError::to_string).collect();
     texts.sort_unstable();
     texts
 }
@@ -66,8 +98,7 @@ impl Differences {
     }
 }
 
-fn answered<'a>(cases: &'a Value, section: &str) -> impl Iterator<Item = (&'a Value, Answer)> {
-    let cases = cases[section].as_array().unwrap();
+fn answered<'a, C>(cases: &'a [C], section: &str) -> impl Iterator<Item = (&'a C, Answer)> {
     let answers = answers(section);
     assert!(
         !cases.is_empty() && cases.len() == answers.len(),
@@ -80,11 +111,11 @@ fn answered<'a>(cases: &'a Value, section: &str) -> impl Iterator<Item = (&'a Va
 fn objects_are_treated_as_in_kubernetes() {
     let cases = cases();
     let mut differences = Differences::default();
-    for (case, answer) in answered(&cases, "objects") {
+    for (case, answer) in answered(&cases.objects, "objects") {
         let name = &answer.name;
-        assert_eq!(case["name"], **name);
-        let schema = Schema::parse(&cases["schemas"][case["schema"].as_str().unwrap()]).unwrap();
-        let mut object = case["object"].clone();
+        assert_eq!(case.name, *name);
+        let schema = Schema::parse(&cases.schemas[&case.schema]).unwrap();
+        let mut object = case.object.clone();
         let unknown = match decode(&mut object, &schema, Origin::Request) {
             Ok(unknown) => unknown,
             Err(error) => {
@@ -105,7 +136,7 @@ fn objects_are_treated_as_in_kubernetes() {
             differences.compare(name, "object", &object, &answer.object);
         }
 
-        let old = case.get("old");
+        let old = case.old.as_ref();
         let errors = validate_object(&object, &schema, &Rules::compile(&schema), old);
         differences.compare(name, "errors", &sorted(&errors), &answer.errors);
     }
@@ -117,17 +148,18 @@ fn rules_cost_what_kubernetes_estimates() {
     let cases = cases();
     let mut differences = Differences::default();
     let mut answers = answers("costs").into_iter();
-    for case in cases["costs"].as_array().unwrap() {
-        let schema = Schema::parse(&case["schema"]).unwrap();
-        for text in case["rules"].as_array().unwrap() {
+    for case in &cases.costs {
+        let schema = Schema::parse(&case.schema).unwrap();
+        for text in &case.rules {
             let answer = answers.next().unwrap();
-            assert_eq!(*text, *answer.name);
+            assert_eq!(*text, answer.name);
             let rule = schema::Rule {
                 rule: answer.name.clone(),
                 ..schema::Rule::default()
             };
             let compiled = rules::CompiledRule::new(&rule, &schema, schema.is_embedded_resource);
-            differences.compare(&answer.name, "errors", &compiled.error().0, &None);
+            let error = compiled.error().map(ToString::to_string);
+            differences.compare(&answer.name, "errors", &error, &None);
             differences.compare(
                 &answer.name,
                 "cost",
@@ -170,10 +202,10 @@ fn definition(change: &Value) -> Value {
 fn definitions_are_treated_as_in_kubernetes() {
     let cases = cases();
     let mut differences = Differences::default();
-    for (case, answer) in answered(&cases, "definitions") {
-        assert_eq!(case["name"], *answer.name);
-        let old = case.get("old").map(definition);
-        let errors = validate_definition(&definition(&case["change"]), old.as_ref());
+    for (case, answer) in answered(&cases.definitions, "definitions") {
+        assert_eq!(case.name, answer.name);
+        let old = case.old.as_ref().map(definition);
+        let errors = validate_definition(&definition(&case.change), old.as_ref());
         differences.compare(&answer.name, "errors", &sorted(&errors), &answer.errors);
     }
     differences.finish();

@@ -2,11 +2,12 @@
 
 use serde_json::Value as Json;
 
-use super::cel::{Budget, Error, Object, Place, Program, Type, Value, can_be};
+use super::cel::{Budget, CompileError, Error, Object, Place, Program, Type, Value, can_be};
+use super::errors;
+use super::field_path::{self, Notation};
 use super::map_list::{MapList, is_unchanged};
 use super::path::Path;
 use super::schema::{Rule, Schema, Type as SchemaType};
-use super::{errors, field_path};
 use crate::limits;
 use crate::status::FieldError;
 
@@ -27,14 +28,49 @@ struct Node {
 #[derive(Debug)]
 pub(super) struct CompiledRule {
     rule: Rule,
-    program: Result<Program, String>,
-    message: Option<Result<Program, String>>,
+    program: Result<Program, RuleError>,
+    message: Option<Result<Program, RuleError>>,
     pub(super) reads_old_self: bool,
     /// The cost of one evaluation, at worst. What does not compile costs nothing.
     pub(super) cost: u64,
     pub(super) message_cost: u64,
     /// Where failures are reported, below the value.
     field_path: Option<String>,
+}
+
+/// The expressions of a rule.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Expression {
+    Rule,
+    Message,
+}
+
+/// Why an expression of a rule cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RuleError {
+    #[error("compilation failed: {0}")]
+    Rule(CompileError),
+    #[error("cel expression must evaluate to a bool")]
+    RuleResult,
+    #[error("messageExpression compilation failed: {0}")]
+    Message(CompileError),
+    #[error("messageExpression must evaluate to a string")]
+    MessageResult,
+}
+
+/// An expression that compiles, with the cost of one evaluation at worst.
+struct Estimated {
+    program: Program,
+    cost: u64,
+}
+
+/// What a rule may choose as the reason of its failures.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Reason {
+    Duplicate,
+    Forbidden,
+    Invalid,
+    Required,
 }
 
 impl Rules {
@@ -121,60 +157,35 @@ impl Node {
 
 impl CompiledRule {
     pub(super) fn new(rule: &Rule, schema: &Schema, is_resource: bool) -> Self {
-        let self_type = Type::of(schema, is_resource).unwrap_or(Type::Dyn);
-        let old_type = match rule.optional_old_self {
-            Some(true) => Type::Optional(self_type.clone().into()),
-            _ => self_type.clone(),
+        let object = Object {
+            schema,
+            is_resource,
         };
-        let variables = [("self", self_type), ("oldSelf", old_type)];
-        let compile = |text: &str, expected: Type<'_>, what: &str, step: &str| {
-            let compiled = Program::compile(text, &variables, Place::Validation)
-                .map_err(|error| format!("{step} failed: {error}"))?;
-            let is_expected =
-                !matches!(compiled.result, Type::Dyn) && can_be(&compiled.result, &expected);
-            let cost = compiled.estimated_cost(Object {
-                schema,
-                is_resource,
-            });
-            is_expected
-                .then_some((compiled.program, cost))
-                .ok_or_else(|| format!("{what} must evaluate to a {expected}"))
-        };
+        let program = Expression::Rule.compile(rule, object);
+        let message = (!rule.message_expression.is_empty())
+            .then(|| Expression::Message.compile(rule, object));
+        let field = (!rule.field_path.is_empty())
+            .then(|| field_path::resolve(&rule.field_path, schema, Notation::DotsAndBrackets).ok());
 
-        let program = compile(&rule.rule, Type::Bool, "cel expression", "compilation");
-        let message = (!rule.message_expression.is_empty()).then(|| {
-            let what = "messageExpression";
-            let step = "messageExpression compilation";
-            compile(&rule.message_expression, Type::String, what, step)
-        });
-        let field_path = (!rule.field_path.is_empty())
-            .then(|| field_path::resolve(&rule.field_path, schema, true).ok());
         Self {
-            reads_old_self: program
-                .as_ref()
-                .is_ok_and(|(program, _)| program.reads("oldSelf")),
-            cost: program.as_ref().map_or(0, |(_, cost)| *cost),
-            message_cost: if let (Ok(_), Some(Ok((_, cost)))) = (&program, &message) {
-                *cost
-            } else {
-                0
+            reads_old_self: program.as_ref().is_ok_and(|it| it.program.reads("oldSelf")),
+            cost: program.as_ref().map_or(0, |it| it.cost),
+            message_cost: match (&program, &message) {
+                (Ok(_), Some(Ok(message))) => message.cost,
+                _ => 0,
             },
             rule: rule.clone(),
-            program: program.map(|(program, _)| program),
-            message: message.map(|message| message.map(|(program, _)| program)),
-            field_path: field_path.flatten().map(|(path, _)| path),
+            program: program.map(|it| it.program),
+            message: message.map(|message| message.map(|it| it.program)),
+            field_path: field.flatten().map(|field| field.path),
         }
     }
 
     /// Why the rule, or else its message, does not compile.
-    pub(super) fn error(&self) -> (Option<&str>, Option<&str>) {
-        let message = self
-            .message
-            .as_ref()
-            .and_then(|message| message.as_ref().err());
+    pub(super) fn error(&self) -> Option<&RuleError> {
         match &self.program {
-            Err(why) => (Some(why), None),
-            Ok(_) => (None, message.map(String::as_str)),
+            Err(error) => Some(error),
+            Ok(_) => self.message.as_ref()?.as_ref().err(),
         }
     }
 
@@ -189,13 +200,91 @@ impl CompiledRule {
     }
 }
 
+impl Expression {
+    pub(super) fn field_name(self) -> &'static str {
+        match self {
+            Self::Rule => "rule",
+            Self::Message => "messageExpression",
+        }
+    }
+
+    fn compile(self, rule: &Rule, object: Object<'_>) -> Result<Estimated, RuleError> {
+        let self_type = Type::of(object.schema, object.is_resource).unwrap_or(Type::Dyn);
+        let old_type = match rule.optional_old_self {
+            Some(true) => Type::Optional(self_type.clone().into()),
+            _ => self_type.clone(),
+        };
+        let variables = [("self", self_type), ("oldSelf", old_type)];
+
+        let (text, expected) = match self {
+            Self::Rule => (&rule.rule, Type::Bool),
+            Self::Message => (&rule.message_expression, Type::String),
+        };
+        let compiled = Program::compile(text, &variables, Place::Validation);
+        let compiled = compiled.map_err(|error| match self {
+            Self::Rule => RuleError::Rule(error),
+            Self::Message => RuleError::Message(error),
+        })?;
+
+        if matches!(compiled.result, Type::Dyn) || !can_be(&compiled.result, &expected) {
+            return Err(match self {
+                Self::Rule => RuleError::RuleResult,
+                Self::Message => RuleError::MessageResult,
+            });
+        }
+        Ok(Estimated {
+            cost: compiled.estimated_cost(object),
+            program: compiled.program,
+        })
+    }
+}
+
+impl RuleError {
+    pub(super) fn expression(&self) -> Expression {
+        match self {
+            Self::Rule(_) | Self::RuleResult => Expression::Rule,
+            Self::Message(_) | Self::MessageResult => Expression::Message,
+        }
+    }
+}
+
+impl Reason {
+    pub(super) const ALL: [Self; 4] = [
+        Self::Duplicate,
+        Self::Forbidden,
+        Self::Invalid,
+        Self::Required,
+    ];
+
+    pub(super) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|known| known.name() == name)
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Duplicate => "FieldValueDuplicate",
+            Self::Forbidden => "FieldValueForbidden",
+            Self::Invalid => "FieldValueInvalid",
+            Self::Required => "FieldValueRequired",
+        }
+    }
+}
+
+/// A value that has a previous one.
+#[derive(Clone, Copy, Debug)]
+struct Correlated<'v> {
+    value: &'v Json,
+    old: &'v Json,
+    schema: &'v Schema,
+}
+
 /// A value, its previous one, and the nearest value around it that has a previous one.
 #[derive(Clone, Copy, Debug)]
 struct Cursor<'v> {
     value: &'v Json,
     old: Option<&'v Json>,
     schema: &'v Schema,
-    unchanged_in: Option<(&'v Json, &'v Json, &'v Schema)>,
+    unchanged_in: Option<Correlated<'v>>,
 }
 
 impl<'v> Cursor<'v> {
@@ -209,10 +298,14 @@ impl<'v> Cursor<'v> {
         }
     }
 
-    /// The nearest value that has a previous one, that previous one, and their schema.
-    fn correlated(self) -> Option<(&'v Json, &'v Json, &'v Schema)> {
+    /// The nearest value that has a previous one.
+    fn correlated(self) -> Option<Correlated<'v>> {
         self.old
-            .map(|old| (self.value, old, self.schema))
+            .map(|old| Correlated {
+                value: self.value,
+                old,
+                schema: self.schema,
+            })
             .or(self.unchanged_in)
     }
 }
@@ -340,7 +433,7 @@ impl<'v> Evaluation<'v> {
     }
 
     fn is_unchanged(&mut self, cursor: Cursor<'v>) -> bool {
-        let Some((value, old, schema)) = cursor.correlated() else {
+        let Some(Correlated { value, old, schema }) = cursor.correlated() else {
             return false;
         };
         let result = match self.compared {
@@ -388,17 +481,18 @@ impl<'v> Evaluation<'v> {
             None => shown_path(path),
         };
         let is_compound = matches!(cursor.schema.type_, SchemaType::Object | SchemaType::Array);
-        self.errors.push(match rule.rule.reason.as_deref() {
-            Some("FieldValueForbidden") => FieldError::forbidden(field, &detail),
-            Some("FieldValueRequired") => FieldError::required(field, &detail),
-            Some("FieldValueDuplicate") if is_compound => FieldError {
-                reason: "FieldValueDuplicate",
+        let reason = rule.rule.reason.as_deref().and_then(Reason::named);
+        self.errors.push(match reason.unwrap_or(Reason::Invalid) {
+            Reason::Forbidden => FieldError::forbidden(field, &detail),
+            Reason::Required => FieldError::required(field, &detail),
+            Reason::Duplicate if is_compound => FieldError {
+                reason: Reason::Duplicate.name(),
                 field,
                 message: "Duplicate value".to_owned(),
             },
-            Some("FieldValueDuplicate") => errors::duplicate(field, cursor.value),
-            _ if is_compound => errors::invalid_without_value(field, &detail),
-            _ => errors::invalid(field, cursor.value, &detail),
+            Reason::Duplicate => errors::duplicate(field, cursor.value),
+            Reason::Invalid if is_compound => errors::invalid_without_value(field, &detail),
+            Reason::Invalid => errors::invalid(field, cursor.value, &detail),
         });
     }
 }

@@ -14,6 +14,19 @@ pub struct ScalePaths {
     label_selector: Option<String>,
 }
 
+/// A value at a path, or on the way to it, has another type. The text is Go's.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{path} accessor error: {} is of the type {}, expected {expected}",
+    errors::go_value(found),
+    errors::go_type(found)
+)]
+struct WrongType<'v> {
+    path: String,
+    found: &'v Value,
+    expected: &'static str,
+}
+
 impl ScalePaths {
     /// `None` if the version has no `scale`.
     pub fn new(version: &Value) -> Option<Self> {
@@ -88,7 +101,7 @@ impl ScalePaths {
         let mut errors = Vec::new();
         for path in [&self.spec_replicas, &self.status_replicas] {
             let (replicas, why) = match typed(object, path, "int64", Value::as_i64) {
-                Err(why) => (0, why),
+                Err(error) => (0, error.to_string()),
                 Ok(Some(replicas)) if replicas < 0 => {
                     (replicas, "should be a non-negative integer".to_owned())
                 }
@@ -102,27 +115,21 @@ impl ScalePaths {
         }
 
         if let Some(path) = &self.label_selector
-            && let Err(why) = typed(object, path, "string", Value::as_str)
+            && let Err(error) = typed(object, path, "string", Value::as_str)
         {
-            errors.push(errors::invalid(path, &"".into(), &why));
+            errors.push(errors::invalid(path, &"".into(), &error.to_string()));
         }
         errors
     }
 }
 
-/// The value at `path`, if there is one. The error says what has another type, there or on the way.
+/// The value at `path`, if there is one.
 fn typed<'v, T>(
     object: &'v Value,
     path: &str,
-    expected: &str,
+    expected: &'static str,
     read: impl Fn(&'v Value) -> Option<T>,
-) -> Result<Option<T>, String> {
-    let wrong = |path: &str, value: &Value, expected: &str| {
-        let shown = errors::go_value(value);
-        let type_ = errors::go_type(value);
-        format!("{path} accessor error: {shown} is of the type {type_}, expected {expected}")
-    };
-
+) -> Result<Option<T>, WrongType<'v>> {
     let mut value = object;
     let mut walked = String::new();
     for name in names(path) {
@@ -130,12 +137,20 @@ fn typed<'v, T>(
         value = match value.get(name) {
             Some(field) => field,
             None if value.is_object() || value.is_null() => return Ok(None),
-            None => return Err(wrong(&walked, value, "map[string]interface{}")),
+            None => {
+                return Err(WrongType {
+                    path: walked,
+                    found: value,
+                    expected: "map[string]interface{}",
+                });
+            }
         };
     }
-    read(value)
-        .map(Some)
-        .ok_or_else(|| wrong(path, value, expected))
+    read(value).map(Some).ok_or_else(|| WrongType {
+        path: path.to_owned(),
+        found: value,
+        expected,
+    })
 }
 
 fn names(path: &str) -> impl Iterator<Item = &str> {

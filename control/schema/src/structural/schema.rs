@@ -5,10 +5,11 @@
 //! accepts whatever can be represented; whether a schema is structural is checked when the
 //! definition is written.
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::cel::Sizes;
-use crate::typed::apiextensions_v1 as v1;
+use super::props::Props;
+use crate::typed::{Items, apiextensions_v1 as v1};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Schema {
@@ -106,51 +107,52 @@ pub struct Limits {
     pub not: Option<Box<Schema>>,
 }
 
+/// What a [`Schema`] cannot represent.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unsupported {
+    #[error("OpenAPIV3Schema '{0}' is not supported")]
+    Keyword(&'static str),
+    #[error("OpenAPIV3Schema 'items' must be a schema, but is an array")]
+    ListOfItems,
+}
+
 impl Schema {
     /// Parses `JSONSchemaProps`. The error names an unsupported field.
     pub fn parse(props: &Value) -> Result<Self, String> {
-        let empty = Map::new();
-        let props = Props(props.as_object().unwrap_or(&empty));
-        props.check_supported()?;
+        Self::read(Props::of(props)).map_err(|error| error.to_string())
+    }
 
-        let additional = match props.get("additionalProperties") {
-            None => Additional::Unspecified,
-            Some(Value::Bool(allowed)) => Additional::Allowed(*allowed),
-            Some(schema) => Additional::Schema(Box::new(Self::parse(schema)?)),
+    pub(super) fn read(props: Props<'_>) -> Result<Self, Unsupported> {
+        check_supported(props)?;
+
+        let additional = match props.additional_properties() {
+            Value::Null => Additional::Unspecified,
+            Value::Bool(allowed) => Additional::Allowed(*allowed),
+            schema => Additional::Schema(Box::new(Self::read(Props::of(schema))?)),
         };
-        if props.get("items").is_some_and(Value::is_array) {
-            return Err("OpenAPIV3Schema 'items' must be a schema, but is an array".to_owned());
+        if props.items().is_array() {
+            return Err(Unsupported::ListOfItems);
         }
 
-        let limits = Limits::parse(&props)?;
+        let limits = Limits::read(props)?;
+        let default = props.default();
         let schema = Self {
-            type_: Type::named(props.text("type")),
-            is_nullable: props.flag("nullable"),
-            preserves_unknown_fields: props.flag("x-kubernetes-preserve-unknown-fields"),
-            is_embedded_resource: props.flag("x-kubernetes-embedded-resource"),
-            is_int_or_string: props.flag("x-kubernetes-int-or-string"),
-            list_type: match props.text("x-kubernetes-list-type") {
-                "atomic" => Some(ListType::Atomic),
-                "set" => Some(ListType::Set),
-                "map" => Some(ListType::Map),
-                _ => None,
-            },
-            map_type: match props.text("x-kubernetes-map-type") {
-                "atomic" => Some(MapType::Atomic),
-                "granular" => Some(MapType::Granular),
-                _ => None,
-            },
-            properties: props.properties()?,
+            type_: props.known_type(),
+            is_nullable: props.nullable(),
+            preserves_unknown_fields: props.preserves_unknown_fields(),
+            is_embedded_resource: props.x_kubernetes_embedded_resource(),
+            is_int_or_string: props.x_kubernetes_int_or_string(),
+            list_type: props.list_type(),
+            map_type: props.map_type(),
+            properties: read_properties(props)?,
             additional,
-            item: props.schema("items")?,
-            default: props
-                .get("default")
-                .map(|default| Box::new(default.clone())),
-            list_map_keys: props.texts("x-kubernetes-list-map-keys"),
+            item: read_optional(Props::of(props.items()))?,
+            default: (!default.is_null()).then(|| Box::new(default.clone())),
+            list_map_keys: texts(props.x_kubernetes_list_map_keys()),
             rules: props
-                .list("x-kubernetes-validations")
+                .x_kubernetes_validations()
                 .iter()
-                .map(Rule::parse)
+                .map(Rule::read)
                 .collect(),
             limits: (limits != Limits::default()).then(|| Box::new(limits)),
             sizes: Sizes::default(),
@@ -216,7 +218,7 @@ impl Schema {
 }
 
 impl Type {
-    fn named(name: &str) -> Self {
+    pub(super) fn named(name: &str) -> Self {
         match name {
             "array" => Self::Array,
             "boolean" => Self::Boolean,
@@ -242,9 +244,39 @@ impl Type {
     }
 }
 
+impl ListType {
+    pub(super) const ALL: [Self; 3] = [Self::Atomic, Self::Set, Self::Map];
+
+    pub(super) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|known| known.name() == name)
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Atomic => "atomic",
+            Self::Set => "set",
+            Self::Map => "map",
+        }
+    }
+}
+
+impl MapType {
+    pub(super) const ALL: [Self; 2] = [Self::Atomic, Self::Granular];
+
+    pub(super) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|known| known.name() == name)
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Atomic => "atomic",
+            Self::Granular => "granular",
+        }
+    }
+}
+
 impl Rule {
-    fn parse(rule: &Value) -> Self {
-        let rule = v1::ValidationRule::of(rule);
+    fn read(rule: v1::ValidationRule<'_>) -> Self {
         Self {
             rule: rule.rule().to_owned(),
             message: rule.message().to_owned(),
@@ -257,132 +289,76 @@ impl Rule {
 }
 
 impl Limits {
-    fn parse(props: &Props<'_>) -> Result<Self, String> {
+    fn read(props: Props<'_>) -> Result<Self, Unsupported> {
         Ok(Self {
-            format: props.text("format").into(),
-            pattern: props.text("pattern").into(),
-            maximum: props.float("maximum"),
-            is_maximum_exclusive: props.flag("exclusiveMaximum"),
-            minimum: props.float("minimum"),
-            is_minimum_exclusive: props.flag("exclusiveMinimum"),
-            multiple_of: props.float("multipleOf"),
-            max_length: props.integer("maxLength"),
-            min_length: props.integer("minLength"),
-            max_items: props.integer("maxItems"),
-            min_items: props.integer("minItems"),
-            max_properties: props.integer("maxProperties"),
-            min_properties: props.integer("minProperties"),
-            has_unique_items: props.flag("uniqueItems"),
-            enumeration: props.list("enum").into(),
-            required: props.texts("required"),
-            all_of: props.schemas("allOf")?,
-            any_of: props.schemas("anyOf")?,
-            one_of: props.schemas("oneOf")?,
-            not: props.schema("not")?,
+            format: props.format().into(),
+            pattern: props.pattern().into(),
+            maximum: props.maximum().as_f64(),
+            is_maximum_exclusive: props.exclusive_maximum(),
+            minimum: props.minimum().as_f64(),
+            is_minimum_exclusive: props.exclusive_minimum(),
+            multiple_of: props.multiple_of().as_f64(),
+            max_length: props.max_length(),
+            min_length: props.min_length(),
+            max_items: props.max_items(),
+            min_items: props.min_items(),
+            max_properties: props.max_properties(),
+            min_properties: props.min_properties(),
+            has_unique_items: props.unique_items(),
+            enumeration: props.enum_().as_slice().into(),
+            required: texts(props.required()),
+            all_of: read_all(props.all_of())?,
+            any_of: read_all(props.any_of())?,
+            one_of: read_all(props.one_of())?,
+            not: read_optional(props.not())?,
         })
     }
 }
 
-/// `JSONSchemaProps` of a decoded definition. Absent, `null` and zero values are the same, as in
-/// Go.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Props<'a>(pub(super) &'a Map<String, Value>);
+fn read_optional(props: Props<'_>) -> Result<Option<Box<Schema>>, Unsupported> {
+    let schema = props.present().map(Schema::read).transpose()?;
+    Ok(schema.map(Box::new))
+}
 
-impl<'a> Props<'a> {
-    pub(super) fn get(&self, name: &str) -> Option<&'a Value> {
-        self.0.get(name).filter(|value| !value.is_null())
+fn read_all<'a>(list: Items<'a, Props<'a>>) -> Result<Box<[Schema]>, Unsupported> {
+    list.iter().map(Schema::read).collect()
+}
+
+fn read_properties(props: Props<'_>) -> Result<Properties, Unsupported> {
+    let mut properties: Vec<(Box<str>, Schema)> = Vec::with_capacity(props.properties().len());
+    for (name, property) in props.properties().iter() {
+        properties.push((name.into(), Schema::read(property)?));
     }
 
-    pub(super) fn text(&self, name: &str) -> &'a str {
-        self.get(name).and_then(Value::as_str).unwrap_or_default()
-    }
+    properties.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+    Ok(properties.into())
+}
 
-    pub(super) fn flag(&self, name: &str) -> bool {
-        self.get(name).and_then(Value::as_bool).unwrap_or_default()
-    }
+fn texts<'a>(list: Items<'a, &'a str>) -> Box<[Box<str>]> {
+    let texts = list.as_slice().iter().filter_map(Value::as_str);
+    texts.map(Into::into).collect()
+}
 
-    pub(super) fn integer(&self, name: &str) -> Option<i64> {
-        self.get(name).and_then(Value::as_i64)
-    }
+fn check_supported(props: Props<'_>) -> Result<(), Unsupported> {
+    let is_set = |name: &str| match props.keyword(name) {
+        None => false,
+        Some(Value::String(text)) => !text.is_empty(),
+        Some(Value::Object(map)) => name == "additionalItems" || !map.is_empty(),
+        Some(_) => true,
+    };
 
-    fn float(&self, name: &str) -> Option<f64> {
-        self.get(name).and_then(Value::as_f64)
-    }
-
-    pub(super) fn list(&self, name: &str) -> &'a [Value] {
-        self.get(name)
-            .and_then(Value::as_array)
-            .map_or(&[], Vec::as_slice)
-    }
-
-    fn texts(&self, name: &str) -> Box<[Box<str>]> {
-        self.list(name)
-            .iter()
-            .filter_map(Value::as_str)
-            .map(Into::into)
-            .collect()
-    }
-
-    /// A single nested schema. A list of schemas is not one.
-    pub(super) fn nested(&self, name: &str) -> Option<Props<'a>> {
-        self.get(name).and_then(Value::as_object).map(Props)
-    }
-
-    /// A map of schemas such as `properties`.
-    pub(super) fn nested_by_name(&self, name: &str) -> impl Iterator<Item = (&'a str, Props<'a>)> {
-        let map = self.get(name).and_then(Value::as_object);
-        map.into_iter()
-            .flatten()
-            .filter_map(|(name, schema)| Some((name.as_str(), Props(schema.as_object()?))))
-    }
-
-    pub(super) fn property(&self, name: &str) -> Option<Props<'a>> {
-        self.get("properties")?.get(name)?.as_object().map(Props)
-    }
-
-    fn schema(&self, name: &str) -> Result<Option<Box<Schema>>, String> {
-        self.get(name)
-            .map(|schema| Schema::parse(schema).map(Box::new))
-            .transpose()
-    }
-
-    fn schemas(&self, name: &str) -> Result<Box<[Schema]>, String> {
-        self.list(name).iter().map(Schema::parse).collect()
-    }
-
-    fn properties(&self) -> Result<Properties, String> {
-        let Some(map) = self.get("properties").and_then(Value::as_object) else {
-            return Ok(Box::default());
-        };
-        let mut properties = map
-            .iter()
-            .map(|(name, schema)| Ok((name.as_str().into(), Schema::parse(schema)?)))
-            .collect::<Result<Vec<(Box<str>, Schema)>, String>>()?;
-        properties.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        Ok(properties.into())
-    }
-
-    fn check_supported(&self) -> Result<(), String> {
-        let is_set = |name: &str| match self.get(name) {
-            None => false,
-            Some(Value::String(text)) => !text.is_empty(),
-            Some(Value::Object(map)) => name == "additionalItems" || !map.is_empty(),
-            Some(_) => true,
-        };
-
-        let unsupported = [
-            ("id", "id"),
-            ("$schema", "schema"),
-            ("$ref", "$ref"),
-            ("patternProperties", "patternProperties"),
-            ("dependencies", "dependencies"),
-            ("additionalItems", "additionalItems"),
-            ("definitions", "definitions"),
-        ];
-        match unsupported.iter().find(|(name, _)| is_set(name)) {
-            Some((_, shown)) => Err(format!("OpenAPIV3Schema '{shown}' is not supported")),
-            None => Ok(()),
-        }
+    let unsupported = [
+        ("id", "id"),
+        ("$schema", "schema"),
+        ("$ref", "$ref"),
+        ("patternProperties", "patternProperties"),
+        ("dependencies", "dependencies"),
+        ("additionalItems", "additionalItems"),
+        ("definitions", "definitions"),
+    ];
+    match unsupported.into_iter().find(|(name, _)| is_set(name)) {
+        Some((_, shown)) => Err(Unsupported::Keyword(shown)),
+        None => Ok(()),
     }
 }
 

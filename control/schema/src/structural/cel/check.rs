@@ -104,24 +104,19 @@ impl<'s> Check<'s> {
                 more_general(then, otherwise)
             }
             Expr::List(items) => {
-                let item =
-                    self.same_type(items.iter().map(|(item, is_optional)| (item, *is_optional)));
-                Type::list(item)
+                let items = items.iter().map(|item| (&item.value, item.is_optional));
+                Type::list(self.same_type(items))
             }
             Expr::Map(entries) => {
-                let key = self.same_type(entries.iter().map(|(key, _, _)| (key, false)));
-                Type::map(
-                    key,
-                    self.same_type(
-                        entries
-                            .iter()
-                            .map(|(_, value, is_optional)| (value, *is_optional)),
-                    ),
-                )
+                let keys = entries.iter().map(|entry| (&entry.key, false));
+                let values = entries
+                    .iter()
+                    .map(|entry| (&entry.value, entry.is_optional));
+                Type::map(self.same_type(keys), self.same_type(values))
             }
             Expr::Object { type_, entries } => {
-                for (_, field, _) in entries {
-                    self.node(field);
+                for entry in entries {
+                    self.node(&entry.value);
                 }
                 let root = type_.split('.').next().unwrap_or_default();
                 if !self.is_mutation || !matches!(root, "Object" | "JSONPatch") {

@@ -192,15 +192,15 @@ impl<'a, 's> Estimator<'a, 's> {
                 }
             }
             Expr::List(items) => {
-                let (cost, largest) = self.all(items.iter().map(|(item, _)| item));
+                let (cost, largest) = self.all(items.iter().map(|item| &item.value));
                 Estimate {
                     entries: Some((1, largest)),
                     ..Estimate::sized(NEW_LIST, items.len() as u64).plus(cost)
                 }
             }
             Expr::Map(entries) => {
-                let keys = self.all(entries.iter().map(|(key, _, _)| key));
-                let values = self.all(entries.iter().map(|(_, value, _)| value));
+                let keys = self.all(entries.iter().map(|entry| &entry.key));
+                let values = self.all(entries.iter().map(|entry| &entry.value));
                 let map = Estimate::sized(NEW_MAP, entries.len() as u64)
                     .plus(keys.0)
                     .plus(values.0);

@@ -95,9 +95,7 @@ impl<'v> Device<'v> {
                 Attribute::Bool(flag) => Value::Bool(flag),
                 Attribute::Int(number) => Value::Int(number),
                 Attribute::String(text) => Value::String(Text::Borrowed(text)),
-                Attribute::Version(text) => {
-                    Value::Semver(Rc::new(Semver::parse(text).map_err(Error::Failed)?))
-                }
+                Attribute::Version(text) => Value::Semver(Rc::new(Semver::parse(text)?)),
             };
             attributes.push((*name, value));
         }

@@ -7,7 +7,7 @@ use super::budget::{Budget, Error};
 use super::check::qualified;
 use super::containers::{Key, List, Map};
 use super::functions;
-use super::syntax::{Expr, Literal, Macro, Node};
+use super::syntax::{Entry, Expr, Item, Literal, Macro, Node};
 use super::value::{TYPE_NAMES, Text, Value};
 
 pub(super) struct Run<'b, 'v> {
@@ -149,10 +149,10 @@ impl<'v> Run<'_, 'v> {
         failure.map_or(Ok(Value::Bool(!decisive)), Err)
     }
 
-    fn list(&mut self, items: &'v [(Node, bool)]) -> Evaluated<'v> {
+    fn list(&mut self, items: &'v [Item]) -> Evaluated<'v> {
         let mut values = Vec::with_capacity(items.len());
-        for (item, is_optional) in items {
-            match (self.node(item)?, is_optional) {
+        for item in items {
+            match (self.node(&item.value)?, item.is_optional) {
                 (Value::Optional(value), true) => values.extend(value.map(Rc::unwrap_or_clone)),
                 (value, _) => values.push(value),
             }
@@ -160,11 +160,11 @@ impl<'v> Run<'_, 'v> {
         Ok(values.into_iter().collect())
     }
 
-    fn map(&mut self, entries: &'v [(Node, Node, bool)]) -> Evaluated<'v> {
+    fn map(&mut self, entries: &'v [Entry]) -> Evaluated<'v> {
         let mut map = BTreeMap::new();
-        for (key, value, is_optional) in entries {
-            let key = key_of(&self.node(key)?)?;
-            match (self.node(value)?, is_optional) {
+        for entry in entries {
+            let key = key_of(&self.node(&entry.key)?)?;
+            match (self.node(&entry.value)?, entry.is_optional) {
                 (Value::Optional(None), true) => {}
                 (Value::Optional(Some(value)), true) => {
                     _ = map.insert(key, Rc::unwrap_or_clone(value))

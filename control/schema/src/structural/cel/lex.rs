@@ -16,14 +16,22 @@ pub(super) enum Token {
     End,
 }
 
+/// A token as it stands in the expression.
+pub(super) struct Lexeme {
+    pub(super) token: Token,
+    /// Its place, in characters.
+    pub(super) at: usize,
+    pub(super) text: String,
+}
+
 /// Longest first.
 const SYMBOLS: [&str; 24] = [
     "==", "!=", "<=", ">=", "&&", "||", "<", ">", "+", "-", "*", "/", "%", "!", "?", ":", ".", ",",
     "(", ")", "[", "]", "{", "}",
 ];
 
-/// Tokens with their places, in characters, and the text that they span.
-pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token, String)>, Issue> {
+/// The last token is always [`Token::End`].
+pub(super) fn tokens(text: &str) -> Result<Vec<Lexeme>, Issue> {
     let mut lexer = Lexer { rest: text, at: 0 };
     let mut tokens = Vec::new();
     loop {
@@ -33,7 +41,11 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token, String)>, Issue> {
         let token = lexer.token()?;
         let is_end = token == Token::End;
         let shown = &before[..before.len() - lexer.rest.len()];
-        tokens.push((at, token, shown.to_owned()));
+        tokens.push(Lexeme {
+            token,
+            at,
+            text: shown.to_owned(),
+        });
         if is_end {
             return Ok(tokens);
         }

@@ -2,8 +2,8 @@
 
 use super::Place;
 use super::issues::Issue;
-use super::lex::{Token, tokens};
-use super::syntax::{Expr, Literal, Macro, Node};
+use super::lex::{Lexeme, Token, tokens};
+use super::syntax::{Entry, Expr, Item, Literal, Macro, Node};
 use super::value::TYPE_NAMES;
 use crate::limits;
 
@@ -39,13 +39,20 @@ pub(super) fn parse(text: &str, place: Place) -> Result<Node, Issue> {
 }
 
 struct Parser {
-    tokens: Vec<(usize, Token, String)>,
+    tokens: Vec<Lexeme>,
     next: usize,
     depth: usize,
     place: Place,
 }
 
 type Parsed = Result<Node, Issue>;
+
+/// The operators whose chains become one node. `&&` binds tighter.
+#[derive(Clone, Copy)]
+enum Logical {
+    Or,
+    And,
+}
 
 /// Operators by precedence, loosest first; `&&`, `||` and `?:` are handled apart.
 const BINARY: [&[&str]; 3] = [
@@ -56,17 +63,17 @@ const BINARY: [&[&str]; 3] = [
 
 impl Parser {
     fn peek(&self) -> &Token {
-        &self.tokens[self.next].1
+        &self.tokens[self.next].token
     }
 
     fn at(&self) -> usize {
-        self.tokens[self.next].0
+        self.tokens[self.next].at
     }
 
     fn shown(&self) -> &str {
-        match &self.tokens[self.next] {
-            (_, Token::End, _) => "<EOF>",
-            (_, _, text) => text,
+        match self.peek() {
+            Token::End => "<EOF>",
+            _ => &self.tokens[self.next].text,
         }
     }
 
@@ -118,10 +125,10 @@ impl Parser {
     fn expression(&mut self) -> Parsed {
         self.deepen()?;
         let depth = self.depth;
-        let condition = self.logical("||")?;
+        let condition = self.logical(Logical::Or)?;
         let at = self.at();
         let node = if self.take("?") {
-            let then = self.logical("||")?;
+            let then = self.logical(Logical::Or)?;
             self.expect(":")?;
             let otherwise = self.expression()?;
             Node::new(
@@ -145,34 +152,32 @@ impl Parser {
     }
 
     /// Chains of `||` or `&&`, each as one node.
-    fn logical(&mut self, operator: &str) -> Parsed {
-        let is_or = operator == "||";
-        let operand = |parser: &mut Self| {
-            if is_or {
-                parser.logical("&&")
-            } else {
-                parser.binary(0)
-            }
+    fn logical(&mut self, operator: Logical) -> Parsed {
+        let symbol = match operator {
+            Logical::Or => "||",
+            Logical::And => "&&",
+        };
+        let operand = |parser: &mut Self| match operator {
+            Logical::Or => parser.logical(Logical::And),
+            Logical::And => parser.binary(0),
         };
 
         let first = operand(self)?;
         let at = self.at();
-        if !self.take(operator) {
+        if !self.take(symbol) {
             return Ok(first);
         }
 
         let mut operands = vec![first, operand(self)?];
-        while self.take(operator) {
+        while self.take(symbol) {
             operands.push(operand(self)?);
         }
-        Ok(Node::new(
-            at,
-            if is_or {
-                Expr::Or(operands)
-            } else {
-                Expr::And(operands)
-            },
-        ))
+
+        let chain = match operator {
+            Logical::Or => Expr::Or(operands),
+            Logical::And => Expr::And(operands),
+        };
+        Ok(Node::new(at, chain))
     }
 
     fn binary(&mut self, level: usize) -> Parsed {
@@ -321,7 +326,7 @@ impl Parser {
         Ok(args)
     }
 
-    fn object_fields(&mut self) -> Result<Vec<(Node, Node, bool)>, Issue> {
+    fn object_fields(&mut self) -> Result<Vec<Entry>, Issue> {
         let mut fields = Vec::new();
         while !self.take("}") {
             let is_optional = self.take("?");
@@ -331,7 +336,12 @@ impl Parser {
             };
             self.expect(":")?;
             let key = Node::new(at, Expr::Literal(Literal::String(name)));
-            fields.push((key, self.expression()?, is_optional));
+            let value = self.expression()?;
+            fields.push(Entry {
+                key,
+                value,
+                is_optional,
+            });
             if !self.take(",") {
                 self.expect("}")?;
                 break;
@@ -429,7 +439,8 @@ impl Parser {
         let mut items = Vec::new();
         while !self.take("]") {
             let is_optional = self.take("?");
-            items.push((self.expression()?, is_optional));
+            let value = self.expression()?;
+            items.push(Item { value, is_optional });
             if !self.take(",") {
                 self.expect("]")?;
                 break;
@@ -444,7 +455,12 @@ impl Parser {
             let is_optional = self.take("?");
             let key = self.expression()?;
             self.expect(":")?;
-            entries.push((key, self.expression()?, is_optional));
+            let value = self.expression()?;
+            entries.push(Entry {
+                key,
+                value,
+                is_optional,
+            });
             if !self.take(",") {
                 self.expect("}")?;
                 break;

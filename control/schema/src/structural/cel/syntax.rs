@@ -42,15 +42,13 @@ pub(super) enum Expr {
     Or(Vec<Node>),
     /// Condition, then and else.
     Conditional(Box<[Node; 3]>),
-    /// Items, and whether each is optional: `[?a]`.
-    List(Vec<(Node, bool)>),
-    /// Keys, values, and whether each entry is optional: `{?a: b}`.
-    Map(Vec<(Node, Node, bool)>),
+    List(Vec<Item>),
+    Map(Vec<Entry>),
     /// `Object.spec{replicas: 3}`, which only mutations have.
     Object {
         type_: String,
         /// The entries are like those of a map. The keys are the names of fields, as literals.
-        entries: Vec<(Node, Node, bool)>,
+        entries: Vec<Entry>,
     },
     Macro {
         macro_: Macro,
@@ -58,6 +56,21 @@ pub(super) enum Expr {
         variables: Vec<String>,
         args: Vec<Node>,
     },
+}
+
+/// An item of a list: `a`, or `?a`.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Item {
+    pub(super) value: Node,
+    pub(super) is_optional: bool,
+}
+
+/// An entry of a map: `a: b`, or `?a: b`.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Entry {
+    pub(super) key: Node,
+    pub(super) value: Node,
+    pub(super) is_optional: bool,
 }
 
 impl Node {
@@ -85,10 +98,10 @@ impl Node {
             Expr::Index { operand, index, .. } => vec![operand, index],
             Expr::Call { args, .. } | Expr::And(args) | Expr::Or(args) => args.iter().collect(),
             Expr::Conditional(parts) => parts.iter().collect(),
-            Expr::List(items) => items.iter().map(|(item, _)| item).collect(),
+            Expr::List(items) => items.iter().map(|item| &item.value).collect(),
             Expr::Map(entries) | Expr::Object { entries, .. } => entries
                 .iter()
-                .flat_map(|(key, value, _)| [key, value])
+                .flat_map(|entry| [&entry.key, &entry.value])
                 .collect(),
             Expr::Macro { target, args, .. } => args.iter().chain([target.as_ref()]).collect(),
         }

@@ -76,7 +76,7 @@ fn check_default(default: &Value, schema: &Schema, field: &Path<'_>, errors: &mu
         ));
     }
     match metadata::coerce_embedded(&mut default.clone(), schema, Origin::Request) {
-        Err(why) => errors.push(errors::invalid(field, default, &why)),
+        Err(error) => errors.push(errors::invalid(field, default, &error.to_string())),
         Ok(_) => metadata::validate_at(default, schema, schema.is_embedded_resource, field, errors),
     }
 }

@@ -159,14 +159,11 @@ fn check_rule(
     uncorrelated: Option<&Path<'_>>,
     errors: &mut Vec<FieldError>,
 ) {
-    let (error, message_error) = compiled.error();
-    for (name, why) in [("rule", error), ("messageExpression", message_error)] {
-        if let Some(why) = why {
-            errors.push(errors::invalid_without_value(
-                &path.field(name),
-                &format!("{}: {why}", go_text(rule)),
-            ));
-        }
+    if let Some(error) = compiled.error() {
+        errors.push(errors::invalid_without_value(
+            &path.field(error.expression().field_name()),
+            &format!("{}: {error}", go_text(rule)),
+        ));
     }
 
     if compiled.reads_old_self {

@@ -6,10 +6,12 @@ use serde_json::Value;
 
 use super::{defaults, errors, rules, structure};
 use crate::status::FieldError;
-use crate::structural::field_path;
+use crate::structural::field_path::{self, Notation};
 use crate::structural::path::Path;
+use crate::structural::props::{Junctor, Props};
 use crate::structural::prune::is_type_or_metadata;
-use crate::structural::schema::{Props, Schema};
+use crate::structural::rules::Reason;
+use crate::structural::schema::{ListType, MapType, Schema, Type};
 use crate::typed::apiextensions_v1 as v1;
 
 /// Whether a schema has to be structural.
@@ -21,8 +23,8 @@ pub(super) enum Structure {
 
 /// An absent schema counts as structural.
 pub(super) fn is_structural(schema: &Value) -> bool {
-    schema.as_object().map(Props).is_none_or(|props| {
-        Schema::parse(schema).is_ok() && structure::check(props, &Path::Root).is_empty()
+    Props::from_object(schema).is_none_or(|props| {
+        Schema::read(props).is_ok() && structure::check(props, &Path::Root).is_empty()
     })
 }
 
@@ -34,7 +36,7 @@ pub(super) fn check(
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let Some(props) = schema.as_object().map(Props) else {
+    let Some(props) = Props::from_object(schema) else {
         return;
     };
     let before = errors.len();
@@ -44,14 +46,14 @@ pub(super) fn check(
     if has_status {
         check_root(props, &path, errors);
     }
-    if props.flag("nullable") {
+    if props.nullable() {
         errors.push(FieldError::forbidden(
             &path.field("nullable"),
             "nullable cannot be true at the root",
         ));
     }
 
-    let parsed = Schema::parse(schema);
+    let parsed = Schema::read(props);
     if parsed.is_ok() && needed == Structure::Required {
         let structural = structure::check(props, &path);
         let is_structural = structural.is_empty();
@@ -75,7 +77,7 @@ pub(super) fn check(
     if errors.len() == before {
         match &parsed {
             Ok(schema) => rules::check(schema, &path, errors),
-            Err(why) => errors.push(errors::invalid(&path, &"".into(), why)),
+            Err(why) => errors.push(errors::invalid(&path, &"".into(), &why.to_string())),
         }
     }
 }
@@ -85,8 +87,8 @@ fn check_root(props: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
     const ALLOWED: &str = "[Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength \
                            MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties \
                            ExternalDocs Example XPreserveUnknownFields XValidations]";
-    let type_ = props.text("type");
-    if !matches!(type_, "" | "object") {
+    let type_ = props.type_();
+    if !type_.is_empty() && props.known_type() != Type::Object {
         let why = r#"only "object" is allowed as the type at the root of the schema if the status subresource is enabled"#;
         errors.push(errors::invalid(&path.field("type"), &type_.into(), why));
         return;
@@ -107,7 +109,7 @@ fn check_root(props: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
             || *value == false
             || value == ""
     };
-    if !props.0.iter().all(is_allowed) {
+    if !props.keywords().all(is_allowed) {
         let why = format!(
             "only {ALLOWED} fields are allowed at the root of the schema if the status subresource is enabled"
         );
@@ -148,9 +150,10 @@ fn check_node(
         is_root: false,
         ..context
     };
-    if let Some(additional) = schema.get("additionalProperties") {
+    let additional = schema.additional_properties();
+    if !additional.is_null() {
         let field = path.field("additionalProperties");
-        if schema.nested_by_name("properties").next().is_some() && *additional != true {
+        if schema.has_properties() && *additional != true {
             errors.push(FieldError::forbidden(
                 &field,
                 "additionalProperties and properties are mutual exclusive",
@@ -162,7 +165,7 @@ fn check_node(
         } else {
             context.no_default
         };
-        if let Some(schema) = schema.nested("additionalProperties") {
+        if let Some(schema) = schema.additional_schema() {
             check_node(
                 schema,
                 &field,
@@ -176,9 +179,9 @@ fn check_node(
     }
 
     let properties = path.field("properties");
-    for (name, property) in schema.nested_by_name("properties") {
+    for (name, property) in schema.declared_properties() {
         let is_metadata = is_type_or_metadata(name)
-            && (context.is_root || schema.flag("x-kubernetes-embedded-resource"));
+            && (context.is_root || schema.x_kubernetes_embedded_resource());
         let why = format!("in top-level {name}");
         let mut inner = Context {
             is_inside_metadata: inner.is_inside_metadata || is_metadata,
@@ -190,22 +193,20 @@ fn check_node(
         check_node(property, &properties.key(name), inner, errors);
     }
 
-    if let Some(not) = schema.nested("not") {
+    if let Some(not) = schema.negated() {
         check_node(not, &path.field("not"), inner, errors);
     }
-    for name in ["allOf", "oneOf", "anyOf"] {
-        let field = path.field(name);
-        for (at, nested) in schema.list(name).iter().enumerate() {
-            if let Some(nested) = nested.as_object() {
-                check_node(Props(nested), &field.index(at), inner, errors);
-            }
+    for junctor in [Junctor::AllOf, Junctor::OneOf, Junctor::AnyOf] {
+        let field = path.field(junctor.name());
+        for (at, operand) in schema.operands(junctor) {
+            check_node(operand, &field.index(at), inner, errors);
         }
     }
-    if let Some(items) = schema.nested("items") {
+    if let Some(items) = schema.item() {
         check_node(items, &path.field("items"), inner, errors);
     }
 
-    if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(false)) {
+    if schema.x_kubernetes_preserve_unknown_fields() == Some(false) {
         let field = path.field("x-kubernetes-preserve-unknown-fields");
         errors.push(errors::invalid(
             &field,
@@ -227,7 +228,7 @@ fn check_supported(
     errors: &mut Vec<FieldError>,
 ) {
     let types = ["array", "boolean", "integer", "number", "object", "string"];
-    let type_ = schema.text("type");
+    let type_ = schema.type_();
     if !type_.is_empty() && !types.contains(&type_) {
         errors.push(errors::unsupported(
             &path.field("type"),
@@ -236,7 +237,7 @@ fn check_supported(
         ));
     }
     if let Some(why) = context.no_default
-        && schema.get("default").is_some()
+        && !schema.default().is_null()
     {
         errors.push(FieldError::forbidden(
             &path.field("default"),
@@ -254,7 +255,7 @@ fn check_supported(
     ] {
         let is_empty =
             |value: &Value| value == "" || value.as_object().is_some_and(serde_json::Map::is_empty);
-        if schema.get(name).is_some_and(|value| !is_empty(value)) {
+        if schema.keyword(name).is_some_and(|value| !is_empty(value)) {
             errors.push(FieldError::forbidden(
                 &path.field(name),
                 &format!("{name} is not supported"),
@@ -266,18 +267,22 @@ fn check_supported(
         let why = "type cannot be set to null, use nullable as an alternative";
         errors.push(FieldError::forbidden(&path.field("type"), why));
     }
-    if !schema.list("items").is_empty() {
+    if schema
+        .items()
+        .as_array()
+        .is_some_and(|items| !items.is_empty())
+    {
         let why = "items must be a schema object and not an array";
         errors.push(FieldError::forbidden(&path.field("items"), why));
     }
-    if context.is_inside_metadata && schema.flag("x-kubernetes-embedded-resource") {
+    if context.is_inside_metadata && schema.x_kubernetes_embedded_resource() {
         let field = path.field("x-kubernetes-embedded-resource");
         errors.push(FieldError::forbidden(
             &field,
             "must not be used inside of resource meta",
         ));
     }
-    if schema.flag("uniqueItems") {
+    if schema.unique_items() {
         let why =
             "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
         errors.push(FieldError::forbidden(&path.field("uniqueItems"), why));
@@ -285,88 +290,68 @@ fn check_supported(
 }
 
 fn check_map_type(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    let Some(map_type) = schema.get("x-kubernetes-map-type") else {
+    let Some(given) = schema.x_kubernetes_map_type() else {
         return;
     };
-    check_type(schema, "object", "x-kubernetes-map-type", path, errors);
-    if !matches!(map_type.as_str(), Some("atomic" | "granular")) {
+
+    check_type(schema, Type::Object, "x-kubernetes-map-type", path, errors);
+    if schema.map_type().is_none() {
         let field = path.field("x-kubernetes-map-type");
-        errors.push(errors::unsupported(
-            &field,
-            map_type,
-            &["atomic".into(), "granular".into()],
-        ));
+        let supported = MapType::ALL.map(|known| Value::from(known.name()));
+        errors.push(errors::unsupported(&field, &given.into(), &supported));
     }
 }
 
 fn check_type(
     schema: Props<'_>,
-    expected: &str,
+    expected: Type,
     extension: &str,
     path: &Path<'_>,
     errors: &mut Vec<FieldError>,
 ) {
-    let type_ = schema.text("type");
-    let why = format!("must be {expected} if {extension} is specified");
-    match type_ {
-        "" => errors.push(FieldError::required(&path.field("type"), &why)),
-        _ if type_ == expected => {}
-        _ => errors.push(errors::invalid(&path.field("type"), &type_.into(), &why)),
+    if schema.known_type() == expected {
+        return;
     }
+
+    let field = path.field("type");
+    let why = format!("must be {} if {extension} is specified", expected.name());
+    errors.push(match schema.type_() {
+        "" => FieldError::required(&field, &why),
+        other => errors::invalid(&field, &other.into(), &why),
+    });
 }
 
 fn check_list_type(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
     let field = path.field("x-kubernetes-list-type");
-    let list_type = schema.text("x-kubernetes-list-type");
-    let has_keys = !schema.list("x-kubernetes-list-map-keys").is_empty();
+    let has_keys = !schema.x_kubernetes_list_map_keys().is_empty();
     let why = "must be map if x-kubernetes-list-map-keys is non-empty";
-    let Some(value) = schema.get("x-kubernetes-list-type") else {
+    let Some(given) = schema.x_kubernetes_list_type() else {
         if has_keys {
             errors.push(FieldError::required(&field, why));
         }
         return;
     };
 
-    check_type(schema, "array", "x-kubernetes-list-type", path, errors);
-    if schema.text("type") == "array"
-        && list_type == "set"
-        && let Some(item) = schema.nested("items")
+    let list_type = schema.list_type();
+    check_type(schema, Type::Array, "x-kubernetes-list-type", path, errors);
+    if schema.known_type() == Type::Array
+        && list_type == Some(ListType::Set)
+        && let Some(item) = schema.item()
     {
-        let extension = match item.text("type") {
-            "array" if !matches!(item.text("x-kubernetes-list-type"), "" | "atomic") => {
-                "x-kubernetes-list-type"
-            }
-            "object" if item.text("x-kubernetes-map-type") != "atomic" => "x-kubernetes-map-type",
-            _ => "",
-        };
-        if !extension.is_empty() {
-            // Upstream shows the list type even when the map type is at fault.
-            let shown = item.get("x-kubernetes-list-type").unwrap_or(&Value::Null);
-            let why = "must be atomic as item of a list with x-kubernetes-list-type=set";
-            errors.push(errors::invalid(
-                &path.field("items").field(extension),
-                shown,
-                why,
-            ));
-        }
+        check_set_item(item, &path.field("items"), errors);
     }
 
-    if !matches!(list_type, "atomic" | "set" | "map") {
-        errors.push(errors::unsupported(
-            &field,
-            value,
-            &["atomic".into(), "set".into(), "map".into()],
-        ));
+    if list_type.is_none() {
+        let supported = ListType::ALL.map(|known| Value::from(known.name()));
+        errors.push(errors::unsupported(&field, &given.into(), &supported));
     }
-    if has_keys && list_type != "map" {
-        errors.push(errors::invalid(&field, value, why));
+    if has_keys && list_type != Some(ListType::Map) {
+        errors.push(errors::invalid(&field, &given.into(), why));
     }
-    if matches!(list_type, "set" | "map")
-        && schema
-            .nested("items")
-            .is_some_and(|item| item.flag("nullable"))
+    if matches!(list_type, Some(ListType::Set | ListType::Map))
+        && schema.item().is_some_and(Props::nullable)
     {
-        let why = format!("cannot be nullable when x-kubernetes-list-type is {list_type}");
+        let why = format!("cannot be nullable when x-kubernetes-list-type is {given}");
         errors.push(FieldError::forbidden(
             &path.field("items").field("nullable"),
             &why,
@@ -374,41 +359,55 @@ fn check_list_type(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErr
     }
 }
 
+/// The items of a set are compared as a whole, so they must be atomic.
+fn check_set_item(item: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
+    let given = item.x_kubernetes_list_type();
+    let is_atomic_list =
+        given.is_none_or(str::is_empty) || item.list_type() == Some(ListType::Atomic);
+    let extension = match item.known_type() {
+        Type::Array if !is_atomic_list => "x-kubernetes-list-type",
+        Type::Object if item.map_type() != Some(MapType::Atomic) => "x-kubernetes-map-type",
+        _ => return,
+    };
+
+    // Upstream shows the list type even when the map type is at fault.
+    let why = "must be atomic as item of a list with x-kubernetes-list-type=set";
+    errors.push(errors::invalid(&path.field(extension), &given.into(), why));
+}
+
 /// The keys of `x-kubernetes-list-type: map`.
 fn check_map_list(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    if schema.text("x-kubernetes-list-type") != "map" {
+    if schema.list_type() != Some(ListType::Map) {
         return;
     }
     let keys_field = path.field("x-kubernetes-list-map-keys");
-    let keys = schema.list("x-kubernetes-list-map-keys");
+    let keys = schema.x_kubernetes_list_map_keys();
     if keys.is_empty() {
         let why = "must not be empty if x-kubernetes-list-type is map";
         errors.push(FieldError::required(&keys_field, why));
     }
 
     let items = path.field("items");
-    let Some(item) = schema.nested("items") else {
+    let Some(item) = schema.item() else {
         let why = "must have a schema if x-kubernetes-list-type is map";
         errors.push(FieldError::required(&items, why));
         return;
     };
-    if item.text("type") != "object" {
+    if item.known_type() != Type::Object {
         let why = "must be object if parent array's x-kubernetes-list-type is map";
         errors.push(errors::invalid(
             &items.field("type"),
-            &item.text("type").into(),
+            &item.type_().into(),
             why,
         ));
         return;
     }
 
-    let shown = schema
-        .get("x-kubernetes-list-map-keys")
-        .unwrap_or(&Value::Null);
+    let shown = keys.json();
     let properties = items.field("properties");
     let mut seen = HashSet::new();
-    let required = HashSet::<&Value>::from_iter(item.list("required"));
-    for key in keys {
+    let required: HashSet<&Value> = item.required().as_slice().iter().collect();
+    for key in keys.as_slice() {
         if !seen.insert(key) {
             errors.push(errors::invalid(
                 &keys_field,
@@ -429,21 +428,21 @@ fn check_map_list(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErro
         };
 
         let field = properties.key(name);
-        if matches!(property.text("type"), "array" | "object") {
+        if matches!(property.known_type(), Type::Array | Type::Object) {
             let why = "must be a scalar type if parent array's x-kubernetes-list-type is map";
             // Upstream shows the item's type here, not the key's.
             errors.push(errors::invalid(
                 &field.field("type"),
-                &item.text("type").into(),
+                &item.type_().into(),
                 why,
             ));
         }
         let this = "this property is in x-kubernetes-list-map-keys, so it";
-        if !required.contains(key) && property.get("default").is_none() {
+        if !required.contains(key) && property.default().is_null() {
             let why = format!("{this} must have a default or be a required property");
             errors.push(FieldError::required(&field.field("default"), &why));
         }
-        if property.flag("nullable") {
+        if property.nullable() {
             errors.push(FieldError::forbidden(
                 &field.field("nullable"),
                 &format!("{this} cannot be nullable"),
@@ -454,90 +453,84 @@ fn check_map_list(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErro
 
 /// `x-kubernetes-validations`, except for the expressions.
 fn check_rules(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    let rules = path.field("x-kubernetes-validations");
-    let has_field_paths = schema
-        .list("x-kubernetes-validations")
-        .iter()
-        .any(|rule| !v1::ValidationRule::of(rule).field_path().is_empty());
+    let rules = schema.x_kubernetes_validations();
     // Parsing copies the whole subtree, and only `fieldPath` needs it.
-    let parsed = has_field_paths
-        .then(|| Schema::parse(&Value::Object(schema.0.clone())).ok())
-        .flatten();
+    let has_field_paths = rules.iter().any(|rule| !rule.field_path().is_empty());
+    let parsed = has_field_paths.then(|| Schema::read(schema).ok()).flatten();
 
-    for (at, rule) in schema
-        .list("x-kubernetes-validations")
-        .iter()
-        .filter_map(Value::as_object)
-        .enumerate()
-    {
-        let rule = Props(rule);
-        let path = rules.index(at);
-        let is_blank =
-            |name: &str| !rule.text(name).is_empty() && rule.text(name).trim().is_empty();
-        let has_breaks = |text: &str| text.contains(['\n', '\r']);
-        let message = rule.text("message");
-        if rule.text("rule").trim().is_empty() {
-            errors.push(FieldError::required(
-                &path.field("rule"),
-                "rule is not specified",
-            ));
-        } else if is_blank("message") {
-            errors.push(errors::invalid(
-                &path.field("message"),
-                &message.into(),
-                "must be non-empty if specified",
-            ));
-        } else if has_breaks(message.trim()) {
-            errors.push(errors::invalid(
-                &path.field("message"),
-                &message.into(),
-                "must not contain line breaks",
-            ));
-        } else if has_breaks(rule.text("rule").trim()) && message.is_empty() {
-            let why = "message must be specified if rule contains line breaks";
-            errors.push(FieldError::required(&path.field("message"), why));
-        }
-        if is_blank("messageExpression") {
-            let why = "messageExpression must be non-empty if specified";
-            errors.push(FieldError::required(&path.field("messageExpression"), why));
-        }
-
-        let reasons = [
-            "FieldValueDuplicate",
-            "FieldValueForbidden",
-            "FieldValueInvalid",
-            "FieldValueRequired",
-        ];
-        if let Some(reason) = rule
-            .get("reason")
-            .filter(|reason| !reasons.contains(&reason.as_str().unwrap_or_default()))
-        {
-            errors.push(errors::unsupported(
-                &path.field("reason"),
-                reason,
-                &reasons.map(Value::from),
-            ));
-        }
-
-        let field_path = rule.text("fieldPath");
-        let mut refuse = |why: &str| {
-            errors.push(errors::invalid(
-                &path.field("fieldPath"),
-                &field_path.into(),
-                why,
-            ))
-        };
-        if is_blank("fieldPath") {
-            refuse("must be non-empty if specified");
-        }
-        if has_breaks(field_path) {
-            refuse("must not contain line breaks");
-        }
-        if let Some(schema) = &parsed
-            && !field_path.is_empty()
-            && field_path::resolve(field_path, schema, true).is_err()
-        {
-            refuse("must be a valid path");
-        }
+    let field = path.field("x-kubernetes-validations");
+    let rules = rules.iter().filter(|rule| rule.json().is_object());
+    for (at, rule) in rules.enumerate() {
+        let path = field.index(at);
+        check_messages(rule, &path, errors);
+        check_reason(rule, &path.field("reason"), errors);
+        check_field_path(rule, parsed.as_ref(), &path.field("fieldPath"), errors);
     }
+}
+
+fn check_messages(rule: v1::ValidationRule<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
+    let message = rule.message();
+    let field = path.field("message");
+    if rule.rule().trim().is_empty() {
+        errors.push(FieldError::required(
+            &path.field("rule"),
+            "rule is not specified",
+        ));
+    } else if is_blank(message) {
+        let why = "must be non-empty if specified";
+        errors.push(errors::invalid(&field, &message.into(), why));
+    } else if has_line_breaks(message.trim()) {
+        let why = "must not contain line breaks";
+        errors.push(errors::invalid(&field, &message.into(), why));
+    } else if has_line_breaks(rule.rule().trim()) && message.is_empty() {
+        let why = "message must be specified if rule contains line breaks";
+        errors.push(FieldError::required(&field, why));
+    }
+
+    if is_blank(rule.message_expression()) {
+        let why = "messageExpression must be non-empty if specified";
+        errors.push(FieldError::required(&path.field("messageExpression"), why));
+    }
+}
+
+fn check_reason(rule: v1::ValidationRule<'_>, field: &Path<'_>, errors: &mut Vec<FieldError>) {
+    if let Some(given) = rule.reason()
+        && Reason::named(given).is_none()
+    {
+        let supported = Reason::ALL.map(|known| Value::from(known.name()));
+        errors.push(errors::unsupported(field, &given.into(), &supported));
+    }
+}
+
+/// Without a `schema`, only the form of the path is checked.
+fn check_field_path(
+    rule: v1::ValidationRule<'_>,
+    schema: Option<&Schema>,
+    field: &Path<'_>,
+    errors: &mut Vec<FieldError>,
+) {
+    let given = rule.field_path();
+    let mut refuse = |why: &str| errors.push(errors::invalid(field, &given.into(), why));
+
+    if is_blank(given) {
+        refuse("must be non-empty if specified");
+    }
+    if has_line_breaks(given) {
+        refuse("must not contain line breaks");
+    }
+    if let Some(schema) = schema
+        && !given.is_empty()
+        && field_path::resolve(given, schema, Notation::DotsAndBrackets).is_err()
+    {
+        refuse("must be a valid path");
+    }
+}
+
+/// Whether the text is given, but is all white space.
+fn is_blank(text: &str) -> bool {
+    !text.is_empty() && text.trim().is_empty()
+}
+
+fn has_line_breaks(text: &str) -> bool {
+    text.contains(['\n', '\r'])
 }

@@ -7,7 +7,8 @@ use super::errors;
 use crate::status::FieldError;
 use crate::structural::path::Path;
 use crate::structural::pattern;
-use crate::structural::schema::Props;
+use crate::structural::props::{Junctor, Props};
+use crate::structural::schema::Type;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Level {
@@ -16,37 +17,82 @@ enum Level {
     Field,
 }
 
+/// What a keyword must be to count as not set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Unset {
+    Empty,
+    False,
+    /// Go has a pointer, so even `false`, `""` and `[]` count as set.
+    Undefined,
+}
+
+/// The keywords that must not be set below a junctor or `not`.
+const STRUCTURAL_KEYWORDS: [(&str, Unset); 13] = [
+    ("type", Unset::Empty),
+    ("additionalProperties", Unset::Undefined),
+    ("default", Unset::Undefined),
+    ("title", Unset::Empty),
+    ("description", Unset::Empty),
+    ("nullable", Unset::False),
+    ("x-kubernetes-preserve-unknown-fields", Unset::False),
+    ("x-kubernetes-embedded-resource", Unset::False),
+    ("x-kubernetes-int-or-string", Unset::False),
+    ("x-kubernetes-list-map-keys", Unset::Empty),
+    ("x-kubernetes-list-type", Unset::Undefined),
+    ("x-kubernetes-map-type", Unset::Undefined),
+    ("x-kubernetes-validations", Unset::Empty),
+];
+
+impl Unset {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Empty => "empty",
+            Self::False => "false",
+            Self::Undefined => "undefined",
+        }
+    }
+
+    fn allows(self, value: &Value) -> bool {
+        let is_zero = match value {
+            Value::Bool(flag) => !flag,
+            Value::String(text) => text.is_empty(),
+            Value::Array(items) => items.is_empty(),
+            _ => false,
+        };
+        is_zero && self != Self::Undefined
+    }
+}
+
 /// Errors are sorted by their text.
 pub(super) fn check(schema: Props<'_>, path: &Path<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     check_node(schema, Level::Root, path, &mut errors);
     check_alternatives(schema, schema, path, path, &mut errors);
-    errors.sort_by_cached_key(|error| format!("{}: {}", error.field, error.message));
+    errors.sort_by_cached_key(FieldError::to_string);
     errors
 }
 
 fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    let type_ = schema.text("type");
-    match schema.nested("items") {
+    match schema.item() {
         Some(item) => check_node(item, Level::Item, &path.field("items"), errors),
-        None if type_ == "array" => errors.push(FieldError::required(
+        None if schema.known_type() == Type::Array => errors.push(FieldError::required(
             &path.field("items"),
             "must be specified",
         )),
         None => {}
     }
     let properties = path.field("properties");
-    for (name, property) in schema.nested_by_name("properties") {
+    for (name, property) in schema.declared_properties() {
         check_node(property, Level::Field, &properties.key(name), errors);
     }
 
-    let is_embedded = schema.flag("x-kubernetes-embedded-resource");
-    if schema.get("additionalProperties").is_some() {
+    let is_embedded = schema.x_kubernetes_embedded_resource();
+    if !schema.additional_properties().is_null() {
         let path = path.field("additionalProperties");
         if level == Level::Root {
             errors.push(FieldError::forbidden(&path, "must not be used at the root"));
         }
-        if let Some(schema) = schema.nested("additionalProperties") {
+        if let Some(schema) = schema.additional_schema() {
             check_node(schema, Level::Field, &path, errors);
         }
         if is_embedded {
@@ -57,12 +103,15 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
         }
     }
 
-    if schema.flag("x-kubernetes-int-or-string") {
-        for name in [
-            "x-kubernetes-preserve-unknown-fields",
-            "x-kubernetes-embedded-resource",
+    if schema.x_kubernetes_int_or_string() {
+        for (name, is_set) in [
+            (
+                "x-kubernetes-preserve-unknown-fields",
+                schema.preserves_unknown_fields(),
+            ),
+            ("x-kubernetes-embedded-resource", is_embedded),
         ] {
-            if schema.flag(name) {
+            if is_set {
                 let why = "must be false if x-kubernetes-int-or-string is true";
                 errors.push(errors::invalid(&path.field(name), &true.into(), why));
             }
@@ -71,30 +120,23 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
 
     // The one exception to "no nested types": `anyOf` integer or string, here or in the first
     // `allOf`.
-    let all_of = schema
-        .list("allOf")
-        .first()
-        .and_then(Value::as_object)
-        .map(Props);
     let skips = Skips {
-        any_of: is_int_or_string(schema.list("anyOf")),
-        first_all_of: all_of.is_some_and(|all_of| is_int_or_string(all_of.list("anyOf"))),
+        any_of: has_int_or_string(schema),
+        first_all_of: schema.all_of().first().is_some_and(has_int_or_string),
     };
     check_values(schema, skips, path, errors);
     check_type(schema, level, path, errors);
 
     if level == Level::Root || is_embedded {
         for name in ["kind", "apiVersion"] {
-            if let Some((_, property)) = schema
-                .nested_by_name("properties")
-                .find(|(known, _)| *known == name)
-                && property.text("type") != "string"
+            if let Some(property) = schema.property(name)
+                && property.known_type() != Type::String
             {
                 let field = path.field("properties");
                 let field = field.key(name);
                 errors.push(errors::invalid(
                     &field.field("type"),
-                    &property.text("type").into(),
+                    &property.type_().into(),
                     "must be string",
                 ));
             }
@@ -102,8 +144,8 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
     }
 
     check_metadata(schema, level, path, errors);
-    let has_properties = schema.nested_by_name("properties").next().is_some();
-    if is_embedded && !schema.flag("x-kubernetes-preserve-unknown-fields") && !has_properties {
+
+    if is_embedded && !schema.preserves_unknown_fields() && !schema.has_properties() {
         let why = "must not be empty if x-kubernetes-embedded-resource is true without \
                    x-kubernetes-preserve-unknown-fields";
         errors.push(FieldError::required(&properties, why));
@@ -111,17 +153,17 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
 }
 
 fn check_type(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    let type_ = schema.text("type");
+    let type_ = schema.type_();
     let field = path.field("type");
-    if schema.flag("x-kubernetes-embedded-resource") && type_ != "object" {
+    if schema.x_kubernetes_embedded_resource() && schema.known_type() != Type::Object {
         let why = "must be object if x-kubernetes-embedded-resource is true";
         errors.push(match type_ {
             "" => FieldError::required(&field, why),
             _ => errors::invalid(&field, &type_.into(), why),
         });
     } else if type_.is_empty()
-        && !schema.flag("x-kubernetes-int-or-string")
-        && !schema.flag("x-kubernetes-preserve-unknown-fields")
+        && !schema.x_kubernetes_int_or_string()
+        && !schema.preserves_unknown_fields()
     {
         let place = match level {
             Level::Root => "at the root",
@@ -134,7 +176,7 @@ fn check_type(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
         ));
     }
 
-    if level == Level::Root && !matches!(type_, "" | "object") {
+    if level == Level::Root && !type_.is_empty() && schema.known_type() != Type::Object {
         errors.push(errors::invalid(
             &field,
             &type_.into(),
@@ -145,21 +187,17 @@ fn check_type(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
 
 /// The schema may only restrict the names of objects.
 fn check_metadata(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    let Some((_, metadata)) = schema
-        .nested_by_name("properties")
-        .find(|(name, _)| *name == "metadata")
-    else {
+    let Some(metadata) = schema.property("metadata") else {
         return;
     };
 
     let properties = path.field("properties");
     let field = properties.key("metadata");
-    let type_ = metadata.text("type");
-    if (level == Level::Root || schema.flag("x-kubernetes-embedded-resource")) && type_ != "object"
-    {
+    let is_resource = level == Level::Root || schema.x_kubernetes_embedded_resource();
+    if is_resource && metadata.known_type() != Type::Object {
         errors.push(errors::invalid(
             &field.field("type"),
-            &type_.into(),
+            &metadata.type_().into(),
             "must be object",
         ));
     }
@@ -167,19 +205,19 @@ fn check_metadata(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut
     let is_allowed = |(name, value): (&String, &Value)| match name.as_str() {
         "type" | "default" => true,
         "properties" => metadata
-            .nested_by_name("properties")
+            .declared_properties()
             .all(|(name, _)| matches!(name, "name" | "generateName")),
         _ => value.is_null() || *value == false || value == "" || *value == json!([]),
     };
-    if level == Level::Root && !metadata.0.iter().all(is_allowed) {
+    if level == Level::Root && !metadata.keywords().all(is_allowed) {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         errors.push(FieldError::forbidden(&field, why));
     }
 }
 
 /// `anyOf: [{type: integer}, {type: string}]`, which may accompany `x-kubernetes-int-or-string`.
-fn is_int_or_string(any_of: &[Value]) -> bool {
-    *any_of == [json!({"type": "integer"}), json!({"type": "string"})]
+fn has_int_or_string(schema: Props<'_>) -> bool {
+    *schema.any_of().as_slice() == [json!({"type": "integer"}), json!({"type": "string"})]
 }
 
 /// Where types of integers or strings are allowed although they are nested.
@@ -190,31 +228,25 @@ struct Skips {
 }
 
 fn check_values(schema: Props<'_>, skips: Skips, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    for name in ["anyOf", "allOf", "oneOf"]
-        .into_iter()
-        .filter(|name| *name != "anyOf" || !skips.any_of)
-    {
-        let field = path.field(name);
-        for (at, nested) in schema.list(name).iter().enumerate() {
-            let any_of = name == "allOf" && at == 0 && skips.first_all_of;
-            if let Some(nested) = nested.as_object() {
-                check_nested(
-                    Props(nested),
-                    Skips {
-                        any_of,
-                        ..Skips::default()
-                    },
-                    &field.index(at),
-                    errors,
-                );
-            }
+    for junctor in [Junctor::AnyOf, Junctor::AllOf, Junctor::OneOf] {
+        if junctor == Junctor::AnyOf && skips.any_of {
+            continue;
+        }
+
+        let field = path.field(junctor.name());
+        for (at, operand) in schema.operands(junctor) {
+            let skips = Skips {
+                any_of: junctor == Junctor::AllOf && at == 0 && skips.first_all_of,
+                first_all_of: false,
+            };
+            check_nested(operand, skips, &field.index(at), errors);
         }
     }
-    if let Some(not) = schema.nested("not") {
+    if let Some(not) = schema.negated() {
         check_nested(not, Skips::default(), &path.field("not"), errors);
     }
 
-    let pattern = schema.text("pattern");
+    let pattern = schema.pattern();
     if !pattern.is_empty()
         && let Err(error) = pattern::compile(pattern)
     {
@@ -229,11 +261,11 @@ fn check_values(schema: Props<'_>, skips: Skips, path: &Path<'_>, errors: &mut V
 
 fn check_nested(schema: Props<'_>, skips: Skips, path: &Path<'_>, errors: &mut Vec<FieldError>) {
     check_values(schema, skips, path, errors);
-    if let Some(items) = schema.nested("items") {
+    if let Some(items) = schema.item() {
         check_nested(items, Skips::default(), &path.field("items"), errors);
     }
     let properties = path.field("properties");
-    for (name, property) in schema.nested_by_name("properties") {
+    for (name, property) in schema.declared_properties() {
         check_nested(property, Skips::default(), &properties.key(name), errors);
         if name == "metadata" {
             errors.push(FieldError::forbidden(
@@ -243,33 +275,13 @@ fn check_nested(schema: Props<'_>, skips: Skips, path: &Path<'_>, errors: &mut V
         }
     }
 
-    let is_set = |name: &str| match schema.get(name) {
-        None | Some(Value::Bool(false)) => false,
-        Some(Value::String(text)) => !text.is_empty(),
-        Some(Value::Array(items)) => !items.is_empty(),
-        Some(_) => true,
-    };
-    for (name, must_be) in [
-        ("type", "empty"),
-        ("additionalProperties", "undefined"),
-        ("default", "undefined"),
-        ("title", "empty"),
-        ("description", "empty"),
-        ("nullable", "false"),
-        ("x-kubernetes-preserve-unknown-fields", "false"),
-        ("x-kubernetes-embedded-resource", "false"),
-        ("x-kubernetes-int-or-string", "false"),
-        ("x-kubernetes-list-map-keys", "empty"),
-        ("x-kubernetes-list-type", "undefined"),
-        ("x-kubernetes-map-type", "undefined"),
-        ("x-kubernetes-validations", "empty"),
-    ] {
-        // These are pointers in Go, so `false`, `""` and `[]` count as set.
-        if is_set(name) || (must_be == "undefined" && schema.get(name).is_some()) {
-            errors.push(FieldError::forbidden(
-                &path.field(name),
-                &format!("must be {must_be} to be structural"),
-            ));
+    for (name, unset) in STRUCTURAL_KEYWORDS {
+        if schema
+            .keyword(name)
+            .is_some_and(|value| !unset.allows(value))
+        {
+            let why = format!("must be {} to be structural", unset.name());
+            errors.push(FieldError::forbidden(&path.field(name), &why));
         }
     }
 }
@@ -283,21 +295,13 @@ fn check_alternatives(
     values_path: &Path<'_>,
     errors: &mut Vec<FieldError>,
 ) {
-    if let Some(not) = values.nested("not") {
+    if let Some(not) = values.negated() {
         check_completeness(not, Some(schema), path, &values_path.field("not"), errors);
     }
-    for name in ["allOf", "anyOf", "oneOf"] {
-        let values_path = values_path.field(name);
-        for (at, nested) in values.list(name).iter().enumerate() {
-            if let Some(nested) = nested.as_object() {
-                check_completeness(
-                    Props(nested),
-                    Some(schema),
-                    path,
-                    &values_path.index(at),
-                    errors,
-                );
-            }
+    for junctor in Junctor::ALL {
+        let values_path = values_path.field(junctor.name());
+        for (at, operand) in values.operands(junctor) {
+            check_completeness(operand, Some(schema), path, &values_path.index(at), errors);
         }
     }
 }
@@ -318,20 +322,20 @@ fn check_completeness(
     };
 
     check_alternatives(nested, schema, path, nested_path, errors);
-    if let Some(items) = nested.nested("items") {
+    if let Some(items) = nested.item() {
         let nested_path = nested_path.field("items");
         check_completeness(
             items,
-            schema.nested("items"),
+            schema.item(),
             &path.field("items"),
             &nested_path,
             errors,
         );
     }
 
-    let (properties, nested_properties) =
-        (path.field("properties"), nested_path.field("properties"));
-    for (name, property) in nested.nested_by_name("properties") {
+    let properties = path.field("properties");
+    let nested_properties = nested_path.field("properties");
+    for (name, property) in nested.declared_properties() {
         let specified = schema.property(name);
         check_completeness(
             property,

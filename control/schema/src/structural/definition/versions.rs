@@ -10,63 +10,107 @@ use super::schema::Structure;
 use super::{Spec, errors, invalid, schema};
 use crate::limits;
 use crate::status::FieldError;
-use crate::structural::field_path;
+use crate::structural::field_path::{self, Notation};
 use crate::structural::schema::{Schema, Type};
 use crate::typed::{Items, apiextensions_v1 as v1};
 
 type Version<'a> = v1::CustomResourceDefinitionVersion<'a>;
 type Versions<'a> = Items<'a, Version<'a>>;
 
+/// A field that each version has for itself.
+#[derive(Clone, Copy)]
+enum Part {
+    Schema,
+    Subresources,
+    Columns,
+    SelectableFields,
+}
+
+/// A version that has a [`Part`], and where errors in that part are reported.
+struct Holder<'a> {
+    version: Version<'a>,
+    path: String,
+    /// Whether the version stands for all, because they have the same.
+    is_shared: bool,
+}
+
+impl Part {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Schema => "schema",
+            Self::Subresources => "subresources",
+            Self::Columns => "additionalPrinterColumns",
+            Self::SelectableFields => "selectableFields",
+        }
+    }
+
+    /// Its name in the spec of upstream's internal type.
+    fn shared_name(self) -> &'static str {
+        match self {
+            Self::Schema => "validation",
+            other => other.name(),
+        }
+    }
+
+    fn of<'a>(self, version: Version<'a>) -> &'a Value {
+        match self {
+            Self::Schema => version.schema().json(),
+            Self::Subresources => version.subresources().json(),
+            Self::Columns => version.additional_printer_columns().json(),
+            Self::SelectableFields => version.selectable_fields().json(),
+        }
+    }
+}
+
 pub(super) fn check(spec: Spec<'_>, old: Option<Spec<'_>>, errors: &mut Vec<FieldError>) {
     let versions = spec.versions();
     check_names(versions, errors);
     check_schemas(spec, old, errors);
-    for (path, version) in parts(versions, "subresources", |it| it.subresources().json()) {
+    for Holder { version, path, .. } in holders(versions, Part::Subresources) {
         if let Some(scale) = version.subresources().scale().present() {
             check_scale(scale, &format!("{path}.scale"), errors);
         }
     }
 
-    let with_columns = parts(versions, "additionalPrinterColumns", |it| {
-        it.additional_printer_columns().json()
-    });
-    for (path, version) in with_columns {
+    for Holder { version, path, .. } in holders(versions, Part::Columns) {
         for (at, column) in version.additional_printer_columns().iter().enumerate() {
             check_column(column, &format!("{path}[{at}]"), errors);
         }
     }
 
-    let with_fields = parts(versions, "selectableFields", |it| {
-        it.selectable_fields().json()
-    });
-    for (path, version) in with_fields {
-        if let Ok(schema) = Schema::parse(version.schema().open_apiv3_schema().json()) {
+    for Holder { version, path, .. } in holders(versions, Part::SelectableFields) {
+        if let Ok(schema) = Schema::read(version.schema().open_apiv3_schema()) {
             check_selectable_fields(version.selectable_fields(), &schema, &path, errors);
         }
     }
 }
 
-/// The versions that have the field `name`, with its path; only the first if all have the same.
-fn parts<'v>(
-    versions: Versions<'v>,
-    name: &str,
-    read: fn(Version<'v>) -> &'v Value,
-) -> Vec<(String, Version<'v>)> {
+/// The versions that have the part; only the first if all have the same.
+fn holders(versions: Versions<'_>, part: Part) -> Vec<Holder<'_>> {
     // Upstream validates its internal type, which moves shared values up to `spec`. Error paths
     // show that.
     if let Some(first) = versions.first()
-        && !read(first).is_null()
-        && versions.iter().all(|version| read(version) == read(first))
+        && !part.of(first).is_null()
+        && versions
+            .iter()
+            .all(|version| part.of(version) == part.of(first))
     {
-        let shared_name = if name == "schema" { "validation" } else { name };
-        return vec![(format!("spec.{shared_name}"), first)];
+        return vec![Holder {
+            version: first,
+            path: format!("spec.{}", part.shared_name()),
+            is_shared: true,
+        }];
     }
 
     versions
         .iter()
         .enumerate()
-        .filter(|(_, version)| !read(*version).is_null())
-        .map(|(at, version)| (format!("spec.versions[{at}].{name}"), version))
+        .filter(|(_, version)| !part.of(*version).is_null())
+        .map(|(at, version)| Holder {
+            version,
+            path: format!("spec.versions[{at}].{}", part.name()),
+            is_shared: false,
+        })
         .collect()
 }
 
@@ -147,14 +191,15 @@ fn check_schemas(spec: Spec<'_>, old: Option<Spec<'_>>, errors: &mut Vec<FieldEr
     let old = old.filter(|old| old.preserve_unknown_fields() == spec.preserve_unknown_fields());
 
     let has_status = |version: Version<'_>| version.subresources().status().is_present();
-    for (path, version) in parts(versions, "schema", |it| it.schema().json()) {
+    for holder in holders(versions, Part::Schema) {
+        let version = holder.version;
         // Checking a large schema takes long, and most updates do not change it.
         let was_valid = old.is_some_and(|old| {
             old.versions()
                 .iter()
                 .any(|o| o.schema() == version.schema() && has_status(o) == has_status(version))
         });
-        let has_status = if path == "spec.validation" {
+        let has_status = if holder.is_shared {
             versions.iter().any(has_status)
         } else {
             has_status(version)
@@ -165,7 +210,7 @@ fn check_schemas(spec: Spec<'_>, old: Option<Spec<'_>>, errors: &mut Vec<FieldEr
                 root.json(),
                 has_status,
                 structure,
-                &format!("{path}.openAPIV3Schema"),
+                &format!("{}.openAPIV3Schema", holder.path),
                 errors,
             );
         }
@@ -261,7 +306,7 @@ fn check_selectable_fields(
             errors.push(FieldError::required(field, ""));
             continue;
         }
-        let (found, found_schema) = match field_path::resolve(json_path, schema, false) {
+        let found = match field_path::resolve(json_path, schema, Notation::Dots) {
             Ok(found) => found,
             Err(why) => {
                 errors.push(invalid(
@@ -273,7 +318,7 @@ fn check_selectable_fields(
             }
         };
 
-        if found == "metadata" || found.starts_with("metadata.") {
+        if found.path == "metadata" || found.path.starts_with("metadata.") {
             errors.push(invalid(
                 &field,
                 json_path,
@@ -281,17 +326,17 @@ fn check_selectable_fields(
             ));
         }
         if !matches!(
-            found_schema.type_,
+            found.schema.type_,
             Type::String | Type::Boolean | Type::Integer
         ) {
             let why = "must point to a field of type string, boolean or integer. Enum string fields and strings with \
                        formats are allowed.";
             errors.push(invalid(&field, json_path, why));
         }
-        if unique.contains(&found) {
+        if unique.contains(&found.path) {
             errors.push(errors::duplicate(field, &json_path.into()))
         } else {
-            unique.push(found)
+            unique.push(found.path)
         }
     }
 

@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use super::Definition;
 use crate::structural::formats;
-use crate::structural::schema::Props;
+use crate::structural::props::{Junctor, Props};
+use crate::structural::schema::{ListType, Type};
 
 /// `Warning` headers for a definition. Those that `old` already caused are not repeated.
 pub fn definition_warnings(definition: &Value, old: Option<&Value>) -> Vec<String> {
@@ -19,9 +20,7 @@ pub fn definition_warnings(definition: &Value, old: Option<&Value>) -> Vec<Strin
 fn warnings(definition: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     for version in Definition::of(definition).spec().versions() {
-        if let Some(schema) = version.schema().open_apiv3_schema().json().as_object() {
-            walk(Props(schema), &mut warnings);
-        }
+        walk(version.schema().open_apiv3_schema(), &mut warnings);
     }
     warnings.sort_unstable();
     warnings.dedup();
@@ -29,8 +28,8 @@ fn warnings(definition: &Value) -> Vec<String> {
 }
 
 fn walk(schema: Props<'_>, warnings: &mut Vec<String>) {
-    let format = schema.text("format");
-    let is_known = match schema.text("type") {
+    let format = schema.format();
+    let is_known = match schema.type_() {
         "" | "string" => formats::is_known(format),
         "integer" => matches!(format, "int32" | "int64"),
         "number" => matches!(format, "float" | "double"),
@@ -40,9 +39,10 @@ fn walk(schema: Props<'_>, warnings: &mut Vec<String>) {
         warnings.push(format!("unrecognized format {format:?}"));
     }
 
-    if let Some(item) = schema.nested("items") {
-        let type_ = item.text("type");
-        if schema.text("x-kubernetes-list-type") == "set" && matches!(type_, "object" | "array") {
+    if let Some(item) = schema.item() {
+        let is_compound = matches!(item.known_type(), Type::Object | Type::Array);
+        if schema.list_type() == Some(ListType::Set) && is_compound {
+            let type_ = item.type_();
             warnings.push(format!(
                 "x-kubernetes-list-type: set for items of type {type_:?} is not supported by server-side apply or CEL \
                  validation rules"
@@ -51,21 +51,17 @@ fn walk(schema: Props<'_>, warnings: &mut Vec<String>) {
         walk(item, warnings);
     }
 
-    schema
-        .nested_by_name("properties")
-        .for_each(|(_, property)| walk(property, warnings));
-    for name in ["not", "additionalProperties"] {
-        schema
-            .nested(name)
-            .into_iter()
-            .for_each(|schema| walk(schema, warnings));
+    let properties = schema.declared_properties().map(|(_, property)| property);
+    for nested in properties
+        .chain(schema.negated())
+        .chain(schema.additional_schema())
+    {
+        walk(nested, warnings);
     }
-    for name in ["allOf", "anyOf", "oneOf"] {
-        schema
-            .list(name)
-            .iter()
-            .filter_map(Value::as_object)
-            .for_each(|schema| walk(Props(schema), warnings));
+    for junctor in Junctor::ALL {
+        for (_, operand) in schema.operands(junctor) {
+            walk(operand, warnings);
+        }
     }
 }
 

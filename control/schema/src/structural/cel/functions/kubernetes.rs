@@ -51,7 +51,7 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], _: &mut Budget) -> Ca
                 "isSemver" => Ok(Value::Bool(version.is_ok())),
                 _ => version
                     .map(|version| Value::Semver(Rc::new(version)))
-                    .map_err(Error::failed),
+                    .map_err(Error::from),
             })
         }
         (_, [Value::Semver(version), rest @ ..]) => semver(function, version, rest),
@@ -139,45 +139,52 @@ pub struct Semver {
     pre_release: Vec<String>,
 }
 
+/// Why a text is no semantic version. `name` is `major`, `minor` or `patch`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SemverError {
+    #[error("No Major.Minor.Patch elements found")]
+    NotThreeNumbers,
+    #[error("Invalid character(s) found in {name} number {text:?}")]
+    NotANumber { name: &'static str, text: String },
+    #[error("{name} number must not contain leading zeroes {text:?}")]
+    LeadingZeroes { name: &'static str, text: String },
+    #[error("{name} number {text:?} is too large")]
+    TooLarge { name: &'static str, text: String },
+    #[error("pre-release number {0:?} has leading zeroes")]
+    PreReleaseZeroes(String),
+    #[error("invalid identifiers {0:?}")]
+    Identifiers(String),
+}
+
+impl From<SemverError> for Error {
+    fn from(error: SemverError) -> Self {
+        Self::failed(error.to_string())
+    }
+}
+
 /// Whether the text is a version in the form of semver.org.
 pub fn is_semver(text: &str) -> bool {
     Semver::parse(text).is_ok()
 }
 
 impl Semver {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, SemverError> {
         let (text, _build) = split_identifiers(text, '+')?;
         let (version, pre_release) = split_identifiers(text, '-')?;
-        let mut numbers = [0; 3];
         let parts: Vec<&str> = version.split('.').collect();
-        if parts.len() != 3 {
-            return Err("No Major.Minor.Patch elements found".to_owned());
-        }
-
-        for ((part, number), name) in parts
-            .iter()
-            .zip(&mut numbers)
-            .zip(["major", "minor", "patch"])
-        {
-            if part.is_empty() || !part.bytes().all(|b| b.is_ascii_digit()) {
-                return Err(format!(
-                    "Invalid character(s) found in {name} number {part:?}"
-                ));
-            }
-            if part.len() > 1 && part.starts_with('0') {
-                return Err(format!(
-                    "{name} number must not contain leading zeroes {part:?}"
-                ));
-            }
-            *number = part
-                .parse()
-                .map_err(|_| format!("{name} number {part:?} is too large"))?;
-        }
+        let [major, minor, patch] = parts[..] else {
+            return Err(SemverError::NotThreeNumbers);
+        };
+        let numbers = [
+            version_number("major", major)?,
+            version_number("minor", minor)?,
+            version_number("patch", patch)?,
+        ];
 
         let is_padded =
             |part: &&String| part.len() > 1 && part.starts_with('0') && part.parse::<u64>().is_ok();
         if let Some(part) = pre_release.iter().find(is_padded) {
-            return Err(format!("pre-release number {part:?} has leading zeroes"));
+            return Err(SemverError::PreReleaseZeroes(part.clone()));
         }
         Ok(Self {
             numbers,
@@ -213,14 +220,26 @@ impl Semver {
     }
 }
 
+fn version_number(name: &'static str, part: &str) -> Result<u64, SemverError> {
+    let text = || part.to_owned();
+    if part.is_empty() || !part.bytes().all(|b| b.is_ascii_digit()) {
+        return Err(SemverError::NotANumber { name, text: text() });
+    }
+    if part.len() > 1 && part.starts_with('0') {
+        return Err(SemverError::LeadingZeroes { name, text: text() });
+    }
+    part.parse()
+        .map_err(|_| SemverError::TooLarge { name, text: text() })
+}
+
 /// The text before `separator`, and the identifiers after it.
-fn split_identifiers(text: &str, separator: char) -> Result<(&str, Vec<String>), String> {
+fn split_identifiers(text: &str, separator: char) -> Result<(&str, Vec<String>), SemverError> {
     let Some((before, after)) = text.split_once(separator) else {
         return Ok((text, Vec::new()));
     };
     let is_foreign = |c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '.';
     if after.contains(is_foreign) || after.split('.').any(str::is_empty) {
-        return Err(format!("invalid identifiers {after:?}"));
+        return Err(SemverError::Identifiers(after.to_owned()));
     }
     Ok((before, after.split('.').map(str::to_owned).collect()))
 }

@@ -12,11 +12,19 @@ use super::super::value::Value;
 use super::Called;
 use super::times::timestamp;
 
+/// The operators that only numbers and times have. `+` also joins text and lists.
+#[derive(Clone, Copy)]
+enum Arithmetic {
+    Subtract,
+    Multiply,
+    Divide,
+    Remainder,
+}
+
 pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) -> Called<'v> {
     match (function, args) {
-        ("_==_" | "_!=_", [a, b]) => Some(
-            charge_comparison(a, b, budget).map(|()| Value::Bool((a == b) == (function == "_==_"))),
-        ),
+        ("_==_", [a, b]) => Some(charge_comparison(a, b, budget).map(|()| Value::Bool(a == b))),
+        ("_!=_", [a, b]) => Some(charge_comparison(a, b, budget).map(|()| Value::Bool(a != b))),
         ("_<_" | "_<=_" | "_>_" | "_>=_", [a, b]) => {
             let order = a.compare(b)?;
             let holds = match function {
@@ -30,7 +38,10 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
         ("@in", [item, Value::List(list)]) => Some(contains(list, item, budget).map(Value::Bool)),
         ("@in", [key, Value::Map(map)]) => Some(Ok(Value::Bool(map.contains(key)))),
         ("_+_", [a, b]) => add(a, b, budget),
-        ("_-_" | "_*_" | "_/_" | "_%_", [a, b]) => arithmetic(function, a, b),
+        ("_-_", [a, b]) => arithmetic(Arithmetic::Subtract, a, b),
+        ("_*_", [a, b]) => arithmetic(Arithmetic::Multiply, a, b),
+        ("_/_", [a, b]) => arithmetic(Arithmetic::Divide, a, b),
+        ("_%_", [a, b]) => arithmetic(Arithmetic::Remainder, a, b),
         ("!_", [Value::Bool(flag)]) => Some(Ok(Value::Bool(!flag))),
         ("-_", [Value::Int(number)]) => Some(checked(
             number.checked_neg().map(Value::Int),
@@ -128,51 +139,51 @@ fn concatenate<'v>(a: &List<'v>, b: &List<'v>, budget: &mut Budget) -> Result<Va
     Ok(items.into_iter().collect())
 }
 
-fn arithmetic<'v>(operator: &str, a: &Value<'v>, b: &Value<'v>) -> Called<'v> {
+fn arithmetic<'v>(operator: Arithmetic, a: &Value<'v>, b: &Value<'v>) -> Called<'v> {
     // `checked_div` alone could not tell this from an overflow.
     let is_by_zero = matches!(
         (a, b),
         (Value::Int(_), Value::Int(0)) | (Value::Uint(_), Value::Uint(0))
     );
     match operator {
-        "_/_" if is_by_zero => return Some(Err(Error::failed("division by zero"))),
-        "_%_" if is_by_zero => return Some(Err(Error::failed("modulus by zero"))),
+        Arithmetic::Divide if is_by_zero => return Some(Err(Error::failed("division by zero"))),
+        Arithmetic::Remainder if is_by_zero => return Some(Err(Error::failed("modulus by zero"))),
         _ => {}
     }
 
-    Some(match (a, b) {
-        (Value::Int(a), Value::Int(b)) => {
+    Some(match (a, operator, b) {
+        (Value::Int(a), _, Value::Int(b)) => {
             let result = match operator {
-                "_-_" => a.checked_sub(*b),
-                "_*_" => a.checked_mul(*b),
-                "_/_" => a.checked_div(*b),
-                _ => a.checked_rem(*b),
+                Arithmetic::Subtract => a.checked_sub(*b),
+                Arithmetic::Multiply => a.checked_mul(*b),
+                Arithmetic::Divide => a.checked_div(*b),
+                Arithmetic::Remainder => a.checked_rem(*b),
             };
             checked(result.map(Value::Int), "integer overflow")
         }
-        (Value::Uint(a), Value::Uint(b)) => {
+        (Value::Uint(a), _, Value::Uint(b)) => {
             let result = match operator {
-                "_-_" => a.checked_sub(*b),
-                "_*_" => a.checked_mul(*b),
-                "_/_" => a.checked_div(*b),
-                _ => a.checked_rem(*b),
+                Arithmetic::Subtract => a.checked_sub(*b),
+                Arithmetic::Multiply => a.checked_mul(*b),
+                Arithmetic::Divide => a.checked_div(*b),
+                Arithmetic::Remainder => a.checked_rem(*b),
             };
             checked(result.map(Value::Uint), "unsigned integer overflow")
         }
-        (Value::Double(a), Value::Double(b)) => Ok(Value::Double(match operator {
-            "_-_" => a - b,
-            "_*_" => a * b,
-            "_/_" => a / b,
-            _ => return None,
+        (Value::Double(a), _, Value::Double(b)) => Ok(Value::Double(match operator {
+            Arithmetic::Subtract => a - b,
+            Arithmetic::Multiply => a * b,
+            Arithmetic::Divide => a / b,
+            Arithmetic::Remainder => return None,
         })),
-        (Value::Duration(a), Value::Duration(b)) if operator == "_-_" => {
+        (Value::Duration(a), Arithmetic::Subtract, Value::Duration(b)) => {
             checked(a.checked_sub(*b).map(Value::Duration), "duration overflow")
         }
-        (Value::Timestamp(time), Value::Duration(by)) if operator == "_-_" => {
+        (Value::Timestamp(time), Arithmetic::Subtract, Value::Duration(by)) => {
             let time = time.checked_sub(SignedDuration::from_nanos(*by)).ok();
             checked(time.and_then(timestamp), "timestamp overflow")
         }
-        (Value::Timestamp(a), Value::Timestamp(b)) if operator == "_-_" => {
+        (Value::Timestamp(a), Arithmetic::Subtract, Value::Timestamp(b)) => {
             let nanos = i64::try_from(a.as_nanosecond() - b.as_nanosecond()).ok();
             checked(nanos.map(Value::Duration), "timestamp overflow")
         }
