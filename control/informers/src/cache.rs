@@ -69,9 +69,15 @@ pub struct ObjectCache<K> {
     deleted: RecentUids<{ limits::REMEMBERED_DELETIONS_MAX }>,
     /// Keys of the objects that were removed last.
     departed: VecDeque<Arc<Key>>,
-    /// Uids and deadlines of written objects that the watch has yet to report.
-    unconfirmed: BTreeMap<Key, (String, Timestamp)>,
+    unconfirmed: BTreeMap<Key, Unconfirmed>,
     deadlines: BTreeSet<(Timestamp, Key)>,
+}
+
+/// A written object that the watch has yet to report.
+#[derive(Clone, Debug)]
+struct Unconfirmed {
+    uid: String,
+    deadline: Timestamp,
 }
 
 impl<K: Object> Default for ObjectCache<K> {
@@ -141,7 +147,7 @@ impl<K: Object> ObjectCache<K> {
         for (key, slot) in self.objects.slots() {
             let object = self.objects.at(*slot);
             let listed = listing.get(key).map(|listed| listed.uid());
-            let unconfirmed = self.unconfirmed.get(key).map(|(uid, _)| uid.as_str());
+            let unconfirmed = self.unconfirmed.get(key).map(|write| write.uid.as_str());
             if ![listed, unconfirmed].contains(&Some(object.uid())) {
                 lost.push(Arc::clone(object));
             }
@@ -166,7 +172,7 @@ impl<K: Object> ObjectCache<K> {
         }
 
         let listed = listing.slots().values().map(|slot| listing.at(*slot).uid());
-        let written = self.unconfirmed.values().map(|(uid, _)| uid.as_str());
+        let written = self.unconfirmed.values().map(|write| write.uid.as_str());
         let expected: HashSet<&str> = listed.chain(written).collect();
 
         let is_gone = |uid: &String| !expected.contains(uid.as_str());
@@ -225,10 +231,10 @@ impl<K: Object> ObjectCache<K> {
         if self
             .unconfirmed
             .get(key)
-            .is_some_and(|(written, _)| written == uid)
-            && let Some((key, (_, deadline))) = self.unconfirmed.remove_entry(key)
+            .is_some_and(|write| write.uid == uid)
+            && let Some((key, write)) = self.unconfirmed.remove_entry(key)
         {
-            self.deadlines.remove(&(deadline, key));
+            self.deadlines.remove(&(write.deadline, key));
         }
     }
 
@@ -254,11 +260,12 @@ impl<K: Object> ObjectCache<K> {
         let uid = object.uid();
         if self.objects.get(&key).is_none_or(|old| old.uid() != uid) {
             let deadline = now + limits::UNCONFIRMED_WRITE_KEPT;
-            if let Some((_, former)) = self
-                .unconfirmed
-                .insert(key.clone(), (uid.to_owned(), deadline))
-            {
-                self.deadlines.remove(&(former, key.clone()));
+            let write = Unconfirmed {
+                uid: uid.to_owned(),
+                deadline,
+            };
+            if let Some(former) = self.unconfirmed.insert(key.clone(), write) {
+                self.deadlines.remove(&(former.deadline, key.clone()));
             }
             self.deadlines.insert((deadline, key.clone()));
         }
@@ -282,7 +289,7 @@ impl<K: Object> ObjectCache<K> {
         while self.next_expiry().is_some_and(|deadline| deadline <= now)
             && let Some((_, key)) = self.deadlines.pop_first()
         {
-            let (uid, _) = self
+            let Unconfirmed { uid, .. } = self
                 .unconfirmed
                 .remove(&key)
                 .expect("a deadline belongs to an unconfirmed write");

@@ -27,6 +27,7 @@ use k8s_openapi::api::storage::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kontiki_schema::typed::meta_v1;
 use serde_json::{Map, Value, json};
 
 use super::action::Action;
@@ -216,8 +217,10 @@ pub fn controller_reference(resource: &Resource, owner: &impl Object) -> OwnerRe
 pub fn guarded(object: &impl Object, mut patch: Value) -> Value {
     let map = patch.as_object_mut().expect("a merge patch is an object");
     let metadata = map.entry("metadata").or_insert_with(|| json!({}));
-    metadata["resourceVersion"] = object.resource_version().into();
-    metadata["uid"] = object.uid().into();
+
+    let mut metadata = meta_v1::ObjectMeta::edit(metadata).create();
+    metadata.resource_version().set(object.resource_version());
+    metadata.uid().set(object.uid());
     patch
 }
 

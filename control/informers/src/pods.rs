@@ -5,6 +5,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::jiff::Timestamp;
 
+use crate::conditions::Status;
 use crate::object::{self, Object};
 
 /// `status.phase`, `Pending` by default.
@@ -42,13 +43,17 @@ pub fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
 }
 
 pub fn is_ready(pod: &Pod) -> bool {
-    condition(pod, "Ready").is_some_and(|c| c.status == "True")
+    readiness(pod).is_some()
 }
 
 /// When the pod became ready.
 pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
-    let condition = condition(pod, "Ready").filter(|c| c.status == "True")?;
-    condition.last_transition_time.as_ref().map(|t| t.0)
+    readiness(pod)?.last_transition_time.as_ref().map(|t| t.0)
+}
+
+/// The condition `Ready`, if it is true.
+fn readiness(pod: &Pod) -> Option<&PodCondition> {
+    condition(pod, "Ready").filter(|ready| ready.status == Status::True.name())
 }
 
 /// Whether the pod has been ready for this long.

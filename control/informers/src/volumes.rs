@@ -12,6 +12,8 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 pub use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kontiki_rules::{affinity, quantity};
 use kontiki_schema::selector::LabelSelector;
+use kontiki_schema::typed::core_v1;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::action::Action;
@@ -35,6 +37,50 @@ const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The built-in provisioner, which makes directories on nodes.
 pub const LOCAL_PROVISIONER: &str = "kontiki/local-path";
+
+/// A claim's `status.phase`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum ClaimPhase {
+    Pending,
+    Bound,
+    Lost,
+}
+
+/// A volume's `status.phase`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum VolumePhase {
+    Pending,
+    Available,
+    Bound,
+    Released,
+    Failed,
+}
+
+impl ClaimPhase {
+    /// Returns `None` if the phase is absent or unknown.
+    pub fn of(claim: &PersistentVolumeClaim) -> Option<Self> {
+        match claim.status.as_ref()?.phase.as_deref()? {
+            "Pending" => Some(Self::Pending),
+            "Bound" => Some(Self::Bound),
+            "Lost" => Some(Self::Lost),
+            _ => None,
+        }
+    }
+}
+
+impl VolumePhase {
+    /// Returns `None` if the phase is absent or unknown.
+    pub fn of(volume: &PersistentVolume) -> Option<Self> {
+        match volume.status.as_ref()?.phase.as_deref()? {
+            "Pending" => Some(Self::Pending),
+            "Available" => Some(Self::Available),
+            "Bound" => Some(Self::Bound),
+            "Released" => Some(Self::Released),
+            "Failed" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
 
 /// The name of the claim that backs a volume of the pod.
 fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
@@ -90,14 +136,11 @@ pub fn claimant(volume: &PersistentVolume) -> Option<Key> {
 
 /// Indexes volumes by their claim.
 pub fn index(volume: &PersistentVolume) -> Vec<Index> {
-    let phase = volume
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
-    let released = matches!(phase, Some("Released" | "Failed")).then_some(Index::Released);
+    let phase = VolumePhase::of(volume);
+    let is_released = matches!(phase, Some(VolumePhase::Released | VolumePhase::Failed));
     [claimant(volume).map_or(Index::Unbound, Index::Claim)]
         .into_iter()
-        .chain(released)
+        .chain(is_released.then_some(Index::Released))
         .collect()
 }
 
@@ -333,11 +376,7 @@ pub fn best_match<'a>(
         None => true,
     };
     let is_available = |volume: &PersistentVolume| {
-        let phase = volume
-            .status
-            .as_ref()
-            .and_then(|status| status.phase.as_deref());
-        claimant(volume).is_none() && phase == Some("Available")
+        claimant(volume).is_none() && VolumePhase::of(volume) == Some(VolumePhase::Available)
     };
 
     let matching = volumes.filter(|volume| {
@@ -366,7 +405,13 @@ pub fn reserve(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opti
 
     let mut change = json!({"spec": {"claimRef": claim_reference(claim)}});
     if !is_for(volume, claim) {
-        change["metadata"] = json!({"annotations": {BOUND_BY_CONTROLLER: "yes"}});
+        let mut change = core_v1::PersistentVolume::edit(&mut change);
+        let mut metadata = change.metadata().create();
+        metadata
+            .annotations()
+            .create()
+            .entry(BOUND_BY_CONTROLLER)
+            .set("yes");
     }
     let target = object::target(&Resource::PERSISTENT_VOLUME, volume);
     Some(Action::Patch {
