@@ -17,6 +17,7 @@ use kontiki_informers::action::{Action, Failure};
 use kontiki_informers::cache::ObjectCache;
 use kontiki_informers::clock::Clock;
 use kontiki_informers::codec::Codec;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::events::EventRecorder;
 use kontiki_informers::object::Object;
 use kontiki_informers::request::{JSON, MERGE_PATCH, request, send};
@@ -92,9 +93,14 @@ pub(super) struct Driver {
     running: JoinSet<Done>,
     /// The number of bindings in flight.
     binding: usize,
-    /// Pods whose volumes or devices are being bound, with their nodes.
-    waiting: BTreeMap<Key, (Arc<Pod>, String)>,
+    waiting: BTreeMap<Key, Waiting>,
     allocator: devices::Allocator,
+}
+
+/// A pod whose volumes or devices are being bound.
+struct Waiting {
+    pod: Arc<Pod>,
+    node: String,
 }
 
 impl Driver {
@@ -377,7 +383,7 @@ impl Driver {
 
     /// Binds the pods whose volumes are complete.
     fn bind_waiting(&mut self) {
-        for (pod, node) in std::mem::take(&mut self.waiting).into_values() {
+        for Waiting { pod, node } in std::mem::take(&mut self.waiting).into_values() {
             self.bind_when_complete(pod, node);
         }
     }
@@ -393,7 +399,7 @@ impl Driver {
             (Progress::Bound, Progress::Bound) => self.bind(pod, node),
             (Progress::Undone, _) | (_, Progress::Undone) => self.retry(&pod),
             _ => {
-                self.waiting.insert(pod.key(), (pod, node));
+                self.waiting.insert(pod.key(), Waiting { pod, node });
             }
         }
     }
@@ -544,7 +550,7 @@ impl Driver {
         now: Timestamp,
     ) {
         let is_known = pods::condition(pod, "PodScheduled").is_some_and(|known| {
-            known.status == "False"
+            known.status == Status::False.name()
                 && known.message.as_ref() == Some(&message)
                 && known.observed_generation == pod.metadata.generation
         });

@@ -11,6 +11,7 @@ use kontiki_informers::action::Failure;
 use kontiki_informers::codec::Codec;
 use kontiki_informers::request::{JSON, request};
 use kontiki_informers::resource::{Resource, Target};
+use kontiki_schema::typed;
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -78,9 +79,7 @@ impl Epoch {
 }
 
 fn version(object: &Value) -> Result<u64, Failure> {
-    let text = object["metadata"]["resourceVersion"]
-        .as_str()
-        .unwrap_or_default();
+    let text = typed::metadata(object).resource_version();
     text.parse()
         .map_err(|_| Failure::NoResponse(format!("invalid resourceVersion {text:?}")))
 }

@@ -250,73 +250,114 @@ fn pod(key: &Key, settings: &str) -> Pod {
     .unwrap()
 }
 
-fn add_rule(spec: &mut Value, rule: &str) {
-    let (about, how) = rule.trim().split_once(" per ").unwrap();
-    let (verb, selector) = about.split_once(' ').unwrap();
-    let (topology, options) = how.split_once(' ').unwrap_or((how, ""));
-    let mut options = words(options);
-    let selector = if selector == "*" {
+/// One rule of a pod, such as `rather-apart app=web per host weight=5`.
+struct Rule {
+    topology_key: String,
+    selector: Value,
+    strength: Strength,
+    /// The options that have not been read yet.
+    options: Value,
+}
+
+#[derive(Clone, Copy)]
+enum Strength {
+    Required,
+    Preferred,
+}
+
+impl Strength {
+    /// The list of an affinity that has terms of this strength.
+    fn list(self) -> &'static str {
+        match self {
+            Self::Required => "requiredDuringSchedulingIgnoredDuringExecution",
+            Self::Preferred => "preferredDuringSchedulingIgnoredDuringExecution",
+        }
+    }
+}
+
+impl Rule {
+    fn option(&mut self, name: &str) -> Option<String> {
+        take(&mut self.options, name)
+    }
+
+    fn number(&mut self, name: &str) -> Option<i32> {
+        self.option(name).map(|number| number.parse().unwrap())
+    }
+
+    fn spread(&mut self) -> Value {
+        let when_unsatisfiable = match self.strength {
+            Strength::Required => "DoNotSchedule",
+            Strength::Preferred => "ScheduleAnyway",
+        };
+        json!({
+            "topologyKey": self.topology_key,
+            "labelSelector": self.selector,
+            "whenUnsatisfiable": when_unsatisfiable,
+            "maxSkew": self.number("skew").unwrap_or(1),
+            "minDomains": self.number("domains"),
+            "nodeTaintsPolicy": self.option("taints"),
+            "nodeAffinityPolicy": self.option("affinity"),
+            "matchLabelKeys": self.option("same").map(|key| [key]),
+        })
+    }
+
+    fn affinity(&mut self) -> Value {
+        let names = self.option("in");
+        let namespaces: Option<Vec<&str>> = names.as_ref().map(|names| names.split(',').collect());
+        let among = self
+            .option("among")
+            .map(|labels| selector(&labels.replace(':', "=")));
+        let term = json!({
+            "topologyKey": self.topology_key,
+            "labelSelector": self.selector,
+            "namespaces": namespaces,
+            "namespaceSelector": among,
+        });
+
+        let weight = self.number("weight").unwrap_or(1);
+        match self.strength {
+            Strength::Required => term,
+            Strength::Preferred => json!({"weight": weight, "podAffinityTerm": term}),
+        }
+    }
+}
+
+fn selector(labels: &str) -> Value {
+    if labels == "*" {
         json!({})
     } else {
-        json!({"matchLabels": words(selector)})
+        json!({"matchLabels": words(labels)})
+    }
+}
+
+fn add_rule(spec: &mut Value, rule: &str) {
+    let (about, how) = rule.trim().split_once(" per ").unwrap();
+    let (verb, labels) = about.split_once(' ').unwrap();
+    let (topology, options) = how.split_once(' ').unwrap_or((how, ""));
+
+    let (kind, strength) = match verb.strip_prefix("rather-") {
+        Some(kind) => (kind, Strength::Preferred),
+        None => (verb, Strength::Required),
     };
-    let mut rule = json!({"topologyKey": label(topology), "labelSelector": selector});
-    let (kind, is_preferred) = verb
-        .strip_prefix("rather-")
-        .map_or((verb, false), |kind| (kind, true));
+    let mut rule = Rule {
+        topology_key: label(topology),
+        selector: selector(labels),
+        strength,
+        options: words(options),
+    };
 
     let (pointer, entry) = match kind {
-        "spread" => {
-            rule["whenUnsatisfiable"] = if is_preferred {
-                "ScheduleAnyway"
-            } else {
-                "DoNotSchedule"
-            }
-            .into();
-            rule["maxSkew"] = take(&mut options, "skew")
-                .map_or(1, |skew| skew.parse().unwrap())
-                .into();
-            rule["minDomains"] =
-                json!(take(&mut options, "domains").map(|least| least.parse::<i32>().unwrap()));
-            rule["nodeTaintsPolicy"] = json!(take(&mut options, "taints"));
-            rule["nodeAffinityPolicy"] = json!(take(&mut options, "affinity"));
-            rule["matchLabelKeys"] = json!(take(&mut options, "same").map(|key| [key]));
-            ("topologySpreadConstraints".to_owned(), rule)
-        }
-        _ => {
-            rule["namespaces"] = json!(
-                take(&mut options, "in")
-                    .map(|names| names.split(',').map(str::to_owned).collect::<Vec<_>>())
-            );
-            rule["namespaceSelector"] =
-                json!(
-                    take(&mut options, "among").map(|labels| match labels.as_str() {
-                        "*" => json!({}),
-                        labels => json!({"matchLabels": words(&labels.replace(':', "="))}),
-                    })
-                );
-            let field = if kind == "near" {
-                "podAffinity"
-            } else {
-                "podAntiAffinity"
-            };
-            let weight: i32 =
-                take(&mut options, "weight").map_or(1, |weight| weight.parse().unwrap());
-            if is_preferred {
-                let rule = json!({"weight": weight, "podAffinityTerm": rule});
-                (
-                    format!("affinity/{field}/preferredDuringSchedulingIgnoredDuringExecution"),
-                    rule,
-                )
-            } else {
-                (
-                    format!("affinity/{field}/requiredDuringSchedulingIgnoredDuringExecution"),
-                    rule,
-                )
-            }
-        }
+        "spread" => ("topologySpreadConstraints".to_owned(), rule.spread()),
+        "near" => (
+            format!("affinity/podAffinity/{}", strength.list()),
+            rule.affinity(),
+        ),
+        _ => (
+            format!("affinity/podAntiAffinity/{}", strength.list()),
+            rule.affinity(),
+        ),
     };
-    assert_eq!(options, json!({}), "unknown options");
+    assert_eq!(rule.options, json!({}), "unknown options");
 
     let list = pointer
         .split('/')

@@ -5,6 +5,7 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceRequestAllocationResult, ResourceClaim, ResourceClaimConsumerReference,
 };
 use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object::{Object, seconds_after};
 use kontiki_rules::affinity;
 
@@ -66,7 +67,7 @@ pub(crate) fn readiness(claim: &ResourceClaim, now: Timestamp) -> Readiness {
                     == (&result.driver, &result.pool, &result.device)
             })
             .flat_map(|status| status.conditions.iter().flatten())
-            .filter(|condition| condition.status == "True");
+            .filter(|condition| condition.status == Status::True.name());
         let find = |type_: &String| met.clone().find(|condition| condition.type_ == *type_);
 
         if let Some(failure) = result

@@ -12,11 +12,14 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::resource::v1::{
+    AllocationResult, DeviceClass, DeviceRequestAllocationResult, ResourceClaim, ResourceSlice,
+};
 use kontiki_informers::cache::WatchEvent;
-use kontiki_informers::codec::Codec;
 use kontiki_informers::resource::Key;
 use kontiki_schema::device_selector::{DeviceSelector, SelectorError};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::generate::{Dice, exactly, on_one_slice};
@@ -30,41 +33,46 @@ const ASKED_CLUSTERS: u64 = 1_000;
 /// One after the other, so that later pods find devices in use.
 const PODS_PER_CLUSTER: usize = 4;
 
-fn objects<K: Codec>(list: &Value) -> impl Iterator<Item = Arc<K>> {
-    list.as_array()
-        .unwrap()
-        .iter()
-        .map(|object| Arc::new(K::from_value(object).unwrap()))
+/// What both allocators are asked. `oracle/main.go` reads it.
+#[derive(Serialize)]
+struct Question {
+    node: Node,
+    classes: Vec<DeviceClass>,
+    slices: Vec<ResourceSlice>,
+    claims: Vec<ResourceClaim>,
+    /// The devices that earlier claims have got.
+    held: Vec<DeviceRequestAllocationResult>,
+    /// An expression that is validated before anything is allocated.
+    selector: Option<String>,
 }
 
-fn allocate(question: &Value, mut steps: u64) -> Result<Vec<AllocationResult>, Miss> {
+fn allocate(question: &Question, mut steps: u64) -> Result<Vec<AllocationResult>, Miss> {
     let mut inventory = Inventory::default();
-    for class in objects(&question["classes"]) {
-        inventory.classes.feed(WatchEvent::Apply(class));
+    for class in question.classes.iter().cloned() {
+        inventory.classes.feed(WatchEvent::Apply(Arc::new(class)));
     }
-    for slice in objects(&question["slices"]) {
-        inventory.feed_slice(WatchEvent::Apply(slice));
+    for slice in question.slices.iter().cloned() {
+        inventory.feed_slice(WatchEvent::Apply(Arc::new(slice)));
     }
-    let held = json!({"devices": {"results": question["held"]}});
+    let held = json!({"devices": {"results": question.held}});
     inventory.assume(&Key::new("", "held"), serde_json::from_value(held).unwrap());
 
-    let claims: Vec<Arc<ResourceClaim>> = objects(&question["claims"]).collect();
+    let claims: Vec<Arc<ResourceClaim>> = question.claims.iter().cloned().map(Arc::new).collect();
     let requests: Vec<_> = claims
         .iter()
         .flat_map(|claim| requests::of_claim(claim, &inventory).unwrap())
         .collect();
     let requests: Vec<_> = requests.iter().collect();
-    let node = Codec::from_value(&question["node"]).unwrap();
 
-    let picks = search(&requests, &node, &inventory, &mut steps)?;
+    let picks = search(&requests, &question.node, &inventory, &mut steps)?;
     Ok(claims
         .iter()
         .map(|claim| allocation::of(claim, &requests, &picks, "node", || "share".into()))
         .collect())
 }
 
-fn answer(question: &Value) -> Value {
-    match question["selector"].as_str().map(DeviceSelector::validate) {
+fn answer(question: &Question) -> Value {
+    match question.selector.as_deref().map(DeviceSelector::validate) {
         Some(Err(SelectorError::Invalid(_))) => return "invalid".into(),
         Some(Err(SelectorError::TooCostly)) => return "costly".into(),
         _ => {}
@@ -95,7 +103,7 @@ fn digest(answer: &Value) -> String {
 }
 
 /// Returns upstream's digests, in a line for each selector and each cluster.
-fn compare(clusters: u64, mut upstream: impl FnMut(&Value) -> Value) -> Vec<String> {
+fn compare(clusters: u64, mut upstream: impl FnMut(&Question) -> Value) -> Vec<String> {
     let mut lines = Vec::new();
     let mut differences = Vec::new();
     for selector in include_str!("../../oracle/selectors.txt").lines() {
@@ -113,7 +121,7 @@ fn compare(clusters: u64, mut upstream: impl FnMut(&Value) -> Value) -> Vec<Stri
         let mut digests = Vec::new();
 
         for _ in 0..PODS_PER_CLUSTER {
-            question["claims"] = dice.claims().into();
+            question.claims = dice.claims();
             let ours = answer(&question);
             let theirs = upstream(&question);
 
@@ -121,18 +129,16 @@ fn compare(clusters: u64, mut upstream: impl FnMut(&Value) -> Value) -> Vec<Stri
             let is_cut_short = theirs == "error" && (ours == "none" || ours == "invalid-pool");
             if digest(&ours) != digest(&theirs) && !is_cut_short {
                 differences.push(format!(
-                    "seed {seed}: {ours}\nupstream: {theirs}\n{question}"
+                    "seed {seed}: {ours}\nupstream: {theirs}\n{}",
+                    json!(question)
                 ));
             }
             digests.push(digest(&theirs));
 
-            for allocation in ours.as_array().into_iter().flatten() {
-                let results = allocation["devices"]["results"].as_array().unwrap();
-                question["held"]
-                    .as_array_mut()
-                    .unwrap()
-                    .extend_from_slice(results);
-            }
+            let allocations: Vec<AllocationResult> =
+                serde_json::from_value(ours).unwrap_or_default();
+            let results = allocations.into_iter().filter_map(|it| it.devices?.results);
+            question.held.extend(results.flatten());
         }
         lines.push(digests.join(" "));
     }
@@ -163,7 +169,8 @@ fn compare_live_and_record() {
     let mut output = BufReader::new(go.stdout.take().unwrap()).lines();
 
     let mut lines = compare(ASKED_CLUSTERS, move |question| {
-        input.write_all(format!("{question}\n").as_bytes()).unwrap();
+        let line = format!("{}\n", json!(question));
+        input.write_all(line.as_bytes()).unwrap();
         serde_json::from_str(&output.next().unwrap().unwrap()).unwrap()
     });
     go.wait().unwrap();

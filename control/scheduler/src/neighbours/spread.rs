@@ -89,19 +89,19 @@ impl Constraint {
     }
 }
 
-fn constraints(pod: &Pod, when_unsatisfiable: &str) -> Vec<Constraint> {
+fn constraints(pod: &Pod, when_unsatisfiable: WhenUnsatisfiable) -> Vec<Constraint> {
     let all = pod
         .spec
         .iter()
         .flat_map(|spec| spec.topology_spread_constraints.iter().flatten());
-    all.filter(|found| found.when_unsatisfiable == when_unsatisfiable)
+    all.filter(|found| found.when_unsatisfiable == when_unsatisfiable.name())
         .map(|found| Constraint::of(found, pod))
         .collect()
 }
 
 /// The pods that required constraints are about.
 pub(super) fn required_terms(pod: &Pod) -> impl Iterator<Item = Term> {
-    constraints(pod, "DoNotSchedule")
+    constraints(pod, WhenUnsatisfiable::DoNotSchedule)
         .into_iter()
         .map(|constraint| constraint.pods)
 }
@@ -183,19 +183,43 @@ fn count<'a>(
 #[derive(Debug)]
 pub(crate) struct Spread<'a> {
     view: &'a ClusterView,
-    /// The required constraints, each with the least number of pods in any domain, and whether the
-    /// new pod is counted itself.
-    required: Vec<(Counted<'a>, i64, bool)>,
+    required: Vec<Required<'a>>,
+}
+
+/// A constraint that filters nodes.
+#[derive(Debug)]
+struct Required<'a> {
+    counted: Counted<'a>,
+    /// The least number of pods in any domain.
+    least: i64,
+    /// Whether the new pod is counted itself.
+    selects_own: bool,
+}
+
+/// A constraint's `whenUnsatisfiable`.
+#[derive(Clone, Copy)]
+enum WhenUnsatisfiable {
+    DoNotSchedule,
+    ScheduleAnyway,
+}
+
+impl WhenUnsatisfiable {
+    fn name(self) -> &'static str {
+        match self {
+            Self::DoNotSchedule => "DoNotSchedule",
+            Self::ScheduleAnyway => "ScheduleAnyway",
+        }
+    }
 }
 
 impl<'a> Spread<'a> {
     pub(crate) fn of(info: &PodInfo<'_>, view: &'a ClusterView) -> Self {
         let labels = PodLabels::of(info.pod);
-        let constraints = constraints(info.pod, "DoNotSchedule");
-        let with_least = |counted: Counted<'a>| {
-            let is_counted = counted.constraint.pods.selects(&labels, &view.namespaces);
-            let least = counted.least();
-            (counted, least, is_counted)
+        let constraints = constraints(info.pod, WhenUnsatisfiable::DoNotSchedule);
+        let with_least = |counted: Counted<'a>| Required {
+            selects_own: counted.constraint.pods.selects(&labels, &view.namespaces),
+            least: counted.least(),
+            counted,
         };
         let required = count(view, info, constraints)
             .into_iter()
@@ -206,20 +230,18 @@ impl<'a> Spread<'a> {
 
     /// Why the pod cannot run on the node.
     pub(crate) fn refusal(&self, node: NodeId) -> Option<Refusal> {
-        self.required.iter().find_map(
-            |(counted, least, is_counted)| match counted.tally.at(node) {
-                None => Some(Refusal::always(NO_DOMAIN)),
-                Some(pods) => {
-                    let skew = pods + i64::from(*is_counted) - least;
-                    (skew > counted.constraint.skew_max).then(|| Refusal::for_now(UNEVEN))
-                }
-            },
-        )
+        self.required.iter().find_map(|required| {
+            let Some(pods) = required.counted.tally.at(node) else {
+                return Some(Refusal::always(NO_DOMAIN));
+            };
+            let skew = pods + i64::from(required.selects_own) - required.least;
+            (skew > required.counted.constraint.skew_max).then(|| Refusal::for_now(UNEVEN))
+        })
     }
 
     /// Counts a pod on the node as one more (1) or one less (-1).
     pub(crate) fn shift(&mut self, placed: &PlacedPod, node: NodeId, by: i64) {
-        for (counted, least, _) in &mut self.required {
+        for Required { counted, least, .. } in &mut self.required {
             let is_selected = counted
                 .constraint
                 .pods
@@ -269,7 +291,7 @@ pub(crate) fn scores(
     let constraints = if is_default {
         defaults(info.pod, view)
     } else {
-        constraints(info.pod, "ScheduleAnyway")
+        constraints(info.pod, WhenUnsatisfiable::ScheduleAnyway)
     };
     if constraints.is_empty() {
         return vec![0; candidates.len()];

@@ -155,8 +155,8 @@ fn handles(namespaces: &BTreeSet<Option<&str>>, selector: &LabelSelector) -> Vec
 /// The labels whose values form the topologies that the pod refers to.
 pub(crate) fn topology_keys(pod: &Pod) -> impl Iterator<Item = &str> {
     let terms = [affinity_of(pod), anti_affinity_of(pod)];
-    let required = terms.into_iter().flat_map(|(required, _)| required);
-    let preferred = terms.into_iter().flat_map(|(_, preferred)| preferred);
+    let required = terms.into_iter().flat_map(|terms| terms.required);
+    let preferred = terms.into_iter().flat_map(|terms| terms.preferred);
     let spread = pod
         .spec
         .iter()
@@ -169,33 +169,37 @@ pub(crate) fn topology_keys(pod: &Pod) -> impl Iterator<Item = &str> {
         .chain(DEFAULT_TOPOLOGIES)
 }
 
-/// The required and the preferred terms.
-type SpecTerms<'a> = (&'a [PodAffinityTerm], &'a [WeightedPodAffinityTerm]);
+/// The terms of an affinity or of an anti-affinity, as the pod's spec has them.
+#[derive(Clone, Copy, Default)]
+struct SpecTerms<'a> {
+    required: &'a [PodAffinityTerm],
+    preferred: &'a [WeightedPodAffinityTerm],
+}
 
 fn affinity_of(pod: &Pod) -> SpecTerms<'_> {
     let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref());
     let Some(terms) = affinity.and_then(|affinity| affinity.pod_affinity.as_ref()) else {
-        return (&[], &[]);
+        return SpecTerms::default();
     };
     let required = &terms.required_during_scheduling_ignored_during_execution;
     let preferred = &terms.preferred_during_scheduling_ignored_during_execution;
-    (
-        required.as_deref().unwrap_or_default(),
-        preferred.as_deref().unwrap_or_default(),
-    )
+    SpecTerms {
+        required: required.as_deref().unwrap_or_default(),
+        preferred: preferred.as_deref().unwrap_or_default(),
+    }
 }
 
 fn anti_affinity_of(pod: &Pod) -> SpecTerms<'_> {
     let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref());
     let Some(terms) = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref()) else {
-        return (&[], &[]);
+        return SpecTerms::default();
     };
     let required = &terms.required_during_scheduling_ignored_during_execution;
     let preferred = &terms.preferred_during_scheduling_ignored_during_execution;
-    (
-        required.as_deref().unwrap_or_default(),
-        preferred.as_deref().unwrap_or_default(),
-    )
+    SpecTerms {
+        required: required.as_deref().unwrap_or_default(),
+        preferred: preferred.as_deref().unwrap_or_default(),
+    }
 }
 
 /// What a pod on a node means for later pods that its terms are about.
@@ -244,12 +248,12 @@ const REQUIRED_WEIGHT: i64 = 1;
 
 impl AffinityTerms {
     pub(crate) fn of(pod: &Pod) -> Self {
-        let (affinity, preferred_affinity) = affinity_of(pod);
-        let (anti_affinity, preferred_anti_affinity) = anti_affinity_of(pod);
+        let affinity = affinity_of(pod);
+        let anti_affinity = anti_affinity_of(pod);
         let parse = |term: &PodAffinityTerm| Term::of(term, pod);
 
         let mut preferred = Vec::new();
-        for (terms, sign) in [(preferred_affinity, 1), (preferred_anti_affinity, -1)] {
+        for (terms, sign) in [(affinity.preferred, 1), (anti_affinity.preferred, -1)] {
             for term in terms {
                 let weight = sign * i64::from(term.weight);
                 preferred.push((parse(&term.pod_affinity_term), weight));
@@ -257,8 +261,8 @@ impl AffinityTerms {
         }
 
         Self {
-            affinity: affinity.iter().map(parse).collect(),
-            anti_affinity: anti_affinity.iter().map(parse).collect(),
+            affinity: affinity.required.iter().map(parse).collect(),
+            anti_affinity: anti_affinity.required.iter().map(parse).collect(),
             preferred,
         }
     }

@@ -10,10 +10,16 @@ pub struct Topology {
     /// The domain of each node, or `None` for a node without the label.
     of_nodes: Vec<Option<usize>>,
     numbers: BTreeMap<String, usize>,
-    /// Label value and number of nodes, by domain.
-    domains: Vec<(String, usize)>,
+    domains: Vec<Domain>,
     /// Domains without nodes, to be used again.
     vacant: Vec<usize>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Domain {
+    /// The value of the label.
+    value: String,
+    nodes: usize,
 }
 
 impl Topology {
@@ -44,21 +50,24 @@ impl Topology {
 
     fn join(&mut self, value: &str) -> usize {
         if let Some(&domain) = self.numbers.get(value) {
-            self.domains[domain].1 += 1;
+            self.domains[domain].nodes += 1;
             return domain;
         }
 
         let domain = self.vacant.pop().unwrap_or_else(|| {
-            self.domains.push(Default::default());
+            self.domains.push(Domain::default());
             self.domains.len() - 1
         });
-        self.domains[domain] = (value.to_owned(), 1);
+        self.domains[domain] = Domain {
+            value: value.to_owned(),
+            nodes: 1,
+        };
         self.numbers.insert(value.to_owned(), domain);
         domain
     }
 
     fn leave(&mut self, domain: usize) {
-        let (value, nodes) = &mut self.domains[domain];
+        let Domain { value, nodes } = &mut self.domains[domain];
         *nodes -= 1;
         if *nodes == 0 {
             self.numbers.remove(value);

@@ -17,6 +17,7 @@ use kontiki_informers::action::Action;
 use kontiki_informers::cache::{Change, Index, ObjectCache};
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
+use kontiki_informers::volumes::ClaimPhase;
 use kontiki_informers::{capacity, object, volumes};
 use kontiki_rules::kubelet::is_kubelet;
 use kontiki_rules::local_volumes::MOVE;
@@ -47,8 +48,15 @@ pub struct Storage {
     pub capacities: ObjectCache<CSIStorageCapacity>,
     /// By claim and pod uid, the nodes of pods whose [`Self::binding`] is being written.
     assumed: BTreeMap<(Key, String), String>,
-    /// The volumes that those writes reserve, by name. Each has its claim and the uid of its pod.
-    assumed_volumes: BTreeMap<String, (Key, String)>,
+    /// The volumes that those writes reserve, by name.
+    assumed_volumes: BTreeMap<String, Claimant>,
+}
+
+/// Whom a volume is being reserved for.
+#[derive(Clone, Debug)]
+struct Claimant {
+    claim: Key,
+    pod_uid: String,
 }
 
 impl Default for Storage {
@@ -134,12 +142,7 @@ impl Storage {
                 None => format!("persistentvolumeclaim {name:?} not found"),
             })?;
 
-            if claim
-                .status
-                .as_ref()
-                .and_then(|status| status.phase.as_deref())
-                == Some("Lost")
-            {
+            if ClaimPhase::of(claim) == Some(ClaimPhase::Lost) {
                 let volume = volumes::volume_name(claim).unwrap_or_default();
                 return Err(format!(
                     "persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"
@@ -281,7 +284,13 @@ impl Storage {
         let reserved = self
             .choices(pod, node)
             .filter_map(|(claim, source)| match source {
-                Source::Existing(volume) => Some((volume.name().to_owned(), (claim.key(), uid()))),
+                Source::Existing(volume) => {
+                    let claimant = Claimant {
+                        claim: claim.key(),
+                        pod_uid: uid(),
+                    };
+                    Some((volume.name().to_owned(), claimant))
+                }
                 Source::Provisioner => None,
             });
         let reserved: Vec<_> = reserved.collect();
@@ -293,7 +302,8 @@ impl Storage {
     }
 
     pub(crate) fn forget(&mut self, pod: &Pod) {
-        self.assumed_volumes.retain(|_, (_, uid)| uid != pod.uid());
+        self.assumed_volumes
+            .retain(|_, claimant| claimant.pod_uid != pod.uid());
         for (_, key) in volumes::claims_of(pod) {
             self.assumed.remove(&(key, pod.uid().to_owned()));
         }
@@ -370,7 +380,7 @@ impl Storage {
             let on_node = || {
                 let is_free = |volume: &&Arc<PersistentVolume>| {
                     let assumed = self.assumed_volumes.get(volume.name());
-                    assumed.is_none_or(|(owner, _)| *owner == claim.key())
+                    assumed.is_none_or(|claimant| claimant.claim == claim.key())
                         && !taken.contains(volume.name())
                         && volumes::is_reachable(volume, node)
                 };
@@ -439,11 +449,8 @@ impl Storage {
 
 /// The controller writes the phase after the binding. Clients expect it once the pod has its node.
 fn awaits_phase(claim: &PersistentVolumeClaim) -> bool {
-    let phase = claim
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
-    phase == Some("Pending") && claim.annotation(volumes::BOUND_BY_CONTROLLER).is_some()
+    ClaimPhase::of(claim) == Some(ClaimPhase::Pending)
+        && claim.annotation(volumes::BOUND_BY_CONTROLLER).is_some()
 }
 
 /// Whether the change may make a pod schedulable.

@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use super::allocate;
-use super::generate::{exactly, on_one_slice};
+use super::generate::{exactly, on_one_slice, typed};
+use super::{Question, allocate};
 use crate::devices::search::Miss;
 use crate::limits::LONG_SEARCH_STEPS;
 
 /// A shareable device with 4Gi of the capacity `name`, and a claim for these amounts.
-fn shared(name: &str, amounts: &Value) -> Value {
+fn shared(name: &str, amounts: &Value) -> Question {
     let policy = json!({"default": "1Gi", "validRange": {"min": "1Gi"}});
     let capacity = json!({name: {"value": "4Gi", "requestPolicy": policy}});
     let device = json!({"name": "d", "allowMultipleAllocations": true, "capacity": capacity});
@@ -18,7 +18,7 @@ fn shared(name: &str, amounts: &Value) -> Value {
     on_one_slice(&[device], &json!({"requests": [request]}))
 }
 
-fn miss(question: &Value) -> Miss {
+fn miss(question: &Question) -> Miss {
     allocate(question, LONG_SEARCH_STEPS).unwrap_err()
 }
 
@@ -27,13 +27,13 @@ fn a_capacity_may_be_named_with_or_without_its_driver() {
     let names = ["memory", "a.example/memory"];
     for (published, requested) in names.into_iter().zip(names.into_iter().rev()) {
         let mut question = shared(published, &json!({requested: "2Gi"}));
-        let allocations = json!(allocate(&question, LONG_SEARCH_STEPS).unwrap());
-        let mut result = allocations[0]["devices"]["results"][0].clone();
-        assert_eq!(result["consumedCapacity"], json!({published: "2Gi"}));
+        let allocation = allocate(&question, LONG_SEARCH_STEPS).unwrap().remove(0);
+        let mut result = allocation.devices.unwrap().results.unwrap().remove(0);
+        assert_eq!(json!(result.consumed_capacity), json!({published: "2Gi"}));
 
         // The driver has changed its spelling since this allocation.
-        result["consumedCapacity"] = json!({requested: "3Gi"});
-        question["held"] = json!([result]);
+        result.consumed_capacity = typed(json!({requested: "3Gi"}));
+        question.held = vec![result];
         assert_eq!(miss(&question), Miss::Shortage(0));
     }
 
@@ -58,8 +58,8 @@ fn a_negative_counter_makes_its_pool_invalid() {
         let draws = json!([{"counterSet": "chip", "counters": {"cores": {"value": drawn}}}]);
         let device = json!({"name": "d", "consumesCounters": draws});
         let mut question = on_one_slice(&[device], &json!({"requests": [exactly("r", 1)]}));
-        question["slices"][0]["spec"]["sharedCounters"] =
-            json!([{"name": "chip", "counters": {"cores": {"value": total}}}]);
+        question.slices[0].spec.shared_counters =
+            typed(json!([{"name": "chip", "counters": {"cores": {"value": total}}}]));
 
         let miss = miss(&question);
         assert!(matches!(miss, Miss::InvalidPool(..)), "{miss:?}");
@@ -70,7 +70,7 @@ fn a_negative_counter_makes_its_pool_invalid() {
 fn an_incomplete_pool_keeps_a_request_for_all_devices_only_from_its_own_nodes() {
     let all = json!({"name": "r", "exactly": {"deviceClassName": "any", "allocationMode": "All"}});
     let mut question = on_one_slice(&[json!({"name": "d"})], &json!({"requests": [all]}));
-    question["slices"][0]["spec"]["pool"]["resourceSliceCount"] = 2.into();
+    question.slices[0].spec.pool.resource_slice_count = 2;
 
     // An error would keep the pod from every node.
     let miss = miss(&question);

@@ -1,9 +1,42 @@
 //! Small clusters in which all features of the allocator meet.
 
+use k8s_openapi::api::core::v1::NodeSelector;
+use k8s_openapi::api::resource::v1::{
+    Device, DeviceCapacity, ResourceClaim, ResourceSlice, ResourceSliceSpec,
+};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+
+use super::Question;
 
 /// This is not `rand`, whose sequences may change, and the recorded answers with them.
 pub(super) struct Dice(pub u64);
+
+/// The nodes that can use a device, or all devices of a slice.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Reach {
+    node_name: Option<String>,
+    node_selector: Option<NodeSelector>,
+    all_nodes: Option<bool>,
+}
+
+impl Reach {
+    fn into_spec(self) -> ResourceSliceSpec {
+        ResourceSliceSpec {
+            node_name: self.node_name,
+            node_selector: self.node_selector,
+            all_nodes: self.all_nodes,
+            ..ResourceSliceSpec::default()
+        }
+    }
+}
+
+/// Reads a value that is shorter to write as JSON.
+pub(super) fn typed<T: DeserializeOwned>(json: Value) -> T {
+    serde_json::from_value(json).unwrap()
+}
 
 impl Dice {
     fn below(&mut self, end: usize) -> usize {
@@ -30,42 +63,26 @@ impl Dice {
         }
     }
 
-    fn up_to(&mut self, most: usize, mut one: impl FnMut(&mut Self, usize) -> Value) -> Vec<Value> {
+    fn up_to<T>(&mut self, most: usize, mut one: impl FnMut(&mut Self, usize) -> T) -> Vec<T> {
         (0..=self.below(most))
             .map(|index| one(self, index))
             .collect()
     }
 
     /// A question without claims.
-    pub(super) fn cluster(&mut self) -> Value {
-        let slices: Vec<Value> = (0..2 + self.below(3))
-            .flat_map(|pool| self.pool(pool))
-            .collect();
-        json!({"node": node(), "classes": classes(), "slices": slices, "held": []})
+    pub(super) fn cluster(&mut self) -> Question {
+        let pools = 0..2 + self.below(3);
+        question(pools.flat_map(|pool| self.pool(pool)).collect())
     }
 
-    fn pool(&mut self, pool: usize) -> Vec<Value> {
+    fn pool(&mut self, pool: usize) -> Vec<ResourceSlice> {
         let has_counters = self.one_in(3);
-        let mut specs = self.up_to(2, |dice, slice| {
-            let is_per_device = dice.one_in(6);
-            let mut spec = if is_per_device {
-                json!({"perDeviceNodeSelection": true})
-            } else {
-                dice.reach()
-            };
-            let prefix = if dice.one_in(25) { 0 } else { slice };
-            spec["devices"] = json!(dice.up_to(5, |dice, index| dice.device(
-                &format!("d{prefix}{index}"),
-                is_per_device,
-                has_counters
-            )));
-            spec
-        });
+        let mut specs = self.up_to(2, |dice, slice| dice.slice_of_devices(slice, has_counters));
 
         if has_counters && !self.one_in(25) {
-            let mut spec = self.reach();
+            let mut spec = self.reach().into_spec();
             let counters = json!({"cores": {"value": "4"}, "lanes": {"value": "2"}});
-            spec["sharedCounters"] = json!([{"name": "chip", "counters": counters}]);
+            spec.shared_counters = typed(json!([{"name": "chip", "counters": counters}]));
             specs.push(spec);
         }
 
@@ -76,63 +93,90 @@ impl Dice {
             specs.push(specs[0].clone());
         }
 
-        let slice = |(index, mut spec): (usize, Value)| {
+        let slice = |(index, mut spec): (usize, ResourceSliceSpec)| {
             let generation = u8::from(index < current);
             let name = format!("s{}-{pool}-{index}", self.below(10));
-            spec["driver"] = driver.clone();
-            spec["pool"] = json!({"name": format!("p{pool}"), "generation": generation, "resourceSliceCount": count});
-            json!({"metadata": {"name": name, "uid": name}, "spec": spec})
+            spec.driver = typed(driver.clone());
+            spec.pool = typed(
+                json!({"name": format!("p{pool}"), "generation": generation, "resourceSliceCount": count}),
+            );
+            typed(json!({"metadata": {"name": name, "uid": name}, "spec": spec}))
         };
         specs.into_iter().enumerate().map(slice).collect()
     }
 
-    fn reach(&mut self) -> Value {
+    fn slice_of_devices(&mut self, slice: usize, has_counters: bool) -> ResourceSliceSpec {
+        let is_per_device = self.one_in(6);
+        let mut spec = if is_per_device {
+            ResourceSliceSpec {
+                per_device_node_selection: Some(true),
+                ..ResourceSliceSpec::default()
+            }
+        } else {
+            self.reach().into_spec()
+        };
+
+        let prefix = if self.one_in(25) { 0 } else { slice };
+        spec.devices = Some(self.up_to(5, |dice, index| {
+            let reach = if is_per_device {
+                dice.reach()
+            } else {
+                Reach::default()
+            };
+            dice.device(format!("d{prefix}{index}"), reach, has_counters)
+        }));
+        spec
+    }
+
+    fn reach(&mut self) -> Reach {
         let labelled = |key, value| {
             let term =
                 json!({"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]});
             json!({"nodeSelector": {"nodeSelectorTerms": [term]}})
         };
-        self.any(json!([
+        typed(self.any(json!([
             {"nodeName": "node"}, {"nodeName": "node"}, {"nodeName": "other"}, {"allNodes": true},
             labelled("zone", "1"), labelled("zone", "1"), labelled("zone", "2"), labelled("rack", "1"),
-        ]))
+        ])))
     }
 
-    fn device(&mut self, name: &str, is_per_device: bool, has_counters: bool) -> Value {
-        let mut device = if is_per_device {
-            self.reach()
-        } else {
-            json!({})
+    fn device(&mut self, name: String, reach: Reach, has_counters: bool) -> Device {
+        let taints = json!([
+            [{"key": "hot", "value": "very", "effect": "NoSchedule"}],
+            [{"key": "hot", "effect": "NoExecute"}],
+            [{"key": "old", "effect": "None"}],
+        ]);
+        let mut device = Device {
+            name,
+            node_name: reach.node_name,
+            node_selector: reach.node_selector,
+            all_nodes: reach.all_nodes,
+            attributes: typed(json!({
+                "pci.example/root": self.any(json!([{"string": "1"}, {"string": "2"}, {"int": 1}])),
+                "numa": {"int": self.below(2)},
+            })),
+            binds_to_node: typed(self.rarely(12, json!([true]))),
+            binding_conditions: typed(self.rarely(20, json!([["Attached"]]))),
+            taints: typed(self.rarely(6, taints)),
+            ..Device::default()
         };
-        device["name"] = name.into();
-        device["attributes"] = json!({
-            "pci.example/root": self.any(json!([{"string": "1"}, {"string": "2"}, {"int": 1}])),
-            "numa": {"int": self.below(2)},
-        });
-        device["bindsToNode"] = self.rarely(12, json!([true]));
-        device["bindingConditions"] = self.rarely(20, json!([["Attached"]]));
-        device["taints"] = self.rarely(
-            6,
-            json!([
-                [{"key": "hot", "value": "very", "effect": "NoSchedule"}],
-                [{"key": "hot", "effect": "NoExecute"}],
-                [{"key": "old", "effect": "None"}],
-            ]),
-        );
 
-        let mut memory = json!({"value": self.any(json!(["4Gi", "8Gi"]))});
+        let mut memory = DeviceCapacity {
+            value: typed(self.any(json!(["4Gi", "8Gi"]))),
+            request_policy: None,
+        };
         if self.one_in(3) {
-            device["allowMultipleAllocations"] = true.into();
-            memory["requestPolicy"] = self.any(json!([
+            device.allow_multiple_allocations = Some(true);
+            memory.request_policy = typed(self.any(json!([
                 null,
                 {"default": "1Gi", "validValues": ["1Gi", "2Gi"]},
                 {"default": "2Gi", "validRange": {"min": "1Gi"}},
                 {"default": "1Gi", "validRange": {"min": "1Gi", "step": "1Gi", "max": "2Gi"}},
                 {"default": "1", "validRange": {"min": "250m", "step": "750m"}},
-            ]));
+            ])));
         }
         if !self.one_in(6) {
-            device["capacity"] = json!({"memory": memory});
+            device.capacity = Some([("memory".to_owned(), memory)].into());
         }
 
         if has_counters && !self.one_in(5) {
@@ -141,12 +185,12 @@ impl Dice {
                 {"cores": {"value": "3"}},
                 {"cores": {"value": "500m"}, "lanes": {"value": "1"}},
             ]));
-            device["consumesCounters"] = json!([{"counterSet": "chip", "counters": counters}]);
+            device.consumes_counters = typed(json!([{"counterSet": "chip", "counters": counters}]));
         }
         device
     }
 
-    pub(super) fn claims(&mut self) -> Vec<Value> {
+    pub(super) fn claims(&mut self) -> Vec<ResourceClaim> {
         self.up_to(2, |dice, index| {
             let scopes = json!([null, null, ["r0"], ["r0", "r1"], ["r0/s1", "r1"]]);
             let constraints = json!([
@@ -205,7 +249,7 @@ impl Dice {
 }
 
 /// One device, and a claim for it with this selector.
-pub(super) fn selection(expression: &str) -> Value {
+pub(super) fn selection(expression: &str) -> Question {
     let attributes = json!({
         "numa": {"int": 1},
         "fast": {"bool": true},
@@ -218,27 +262,37 @@ pub(super) fn selection(expression: &str) -> Value {
     request["exactly"]["selectors"] = json!([{"cel": {"expression": expression}}]);
 
     let mut question = on_one_slice(&[device], &json!({"requests": [request]}));
-    question["selector"] = expression.into();
+    question.selector = Some(expression.to_owned());
     question
 }
 
-pub(super) fn on_one_slice(devices: &[Value], wanted: &Value) -> Value {
+pub(super) fn on_one_slice(devices: &[Value], wanted: &Value) -> Question {
     let pool = json!({"name": "p", "resourceSliceCount": 1});
     let spec = json!({"driver": "a.example", "nodeName": "node", "pool": pool, "devices": devices});
-    json!({
-        "node": node(),
-        "classes": classes(),
-        "slices": [{"metadata": {"name": "s"}, "spec": spec}],
-        "claims": [claim("c", wanted)],
-    })
+    let slice = typed(json!({"metadata": {"name": "s"}, "spec": spec}));
+    Question {
+        claims: vec![claim("c", wanted)],
+        ..question(vec![slice])
+    }
+}
+
+fn question(slices: Vec<ResourceSlice>) -> Question {
+    Question {
+        node: typed(node()),
+        classes: typed(classes()),
+        slices,
+        claims: Vec::new(),
+        held: Vec::new(),
+        selector: None,
+    }
 }
 
 pub(super) fn exactly(name: &str, count: usize) -> Value {
     json!({"name": name, "exactly": {"deviceClassName": "any", "allocationMode": "ExactCount", "count": count}})
 }
 
-fn claim(name: &str, devices: &Value) -> Value {
-    json!({"metadata": {"name": name}, "spec": {"devices": devices}})
+fn claim(name: &str, devices: &Value) -> ResourceClaim {
+    typed(json!({"metadata": {"name": name}, "spec": {"devices": devices}}))
 }
 
 fn node() -> Value {

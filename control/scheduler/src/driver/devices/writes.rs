@@ -9,6 +9,7 @@ use kontiki_informers::object::{Object, guarded, target};
 use kontiki_informers::request::{JSON, MERGE_PATCH, request, send};
 use kontiki_informers::resource::Resource;
 use kontiki_rules::devices::{FINALIZER, is_reserved_for};
+use kontiki_schema::typed::core_v1;
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -134,9 +135,9 @@ impl Writer {
         let path = target(&Resource::POD, pod).path();
         let live = request(&self.client, Method::GET, &path, None, JSON).await?;
 
-        match live["spec"]["nodeName"].as_str() {
-            None | Some("") => Ok(()),
-            Some(node) => Err(Failure::Conflict(format!("the pod is bound to {node}"))),
+        match core_v1::Pod::of(&live).spec().node_name() {
+            "" => Ok(()),
+            node => Err(Failure::Conflict(format!("the pod is bound to {node}"))),
         }
     }
 
