@@ -6,7 +6,8 @@ use kontiki_kinds::verbs;
 use kontiki_kinds::verbs::{DeleteOptions, Update};
 use kontiki_schema::apply::{self, Writer};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::{patch, strict};
+use kontiki_schema::typed::meta_v1::ObjectMeta;
+use kontiki_schema::{patch, strict, typed};
 use serde_json::{Value, json};
 
 /// The namespace of all objects.
@@ -73,7 +74,7 @@ pub fn create(kind: &Kind, sent: &Value, plugins: &[&dyn Plugin]) -> Result<Valu
         .cloned();
 
     let mut object = verbs::prepare_create(kind, namespace, decoded, &ctx)?;
-    let name = kontiki_kinds::catalog::json_fields::meta(&object, "name").to_owned();
+    let name = typed::metadata(&object).name().to_owned();
     let write = Attributes {
         operation: Operation::Create,
         kind,
@@ -109,7 +110,9 @@ pub fn create(kind: &Kind, sent: &Value, plugins: &[&dyn Plugin]) -> Result<Valu
             .allocate(&mut object, &[], &Ranges::default(), &ctx)?;
     }
 
-    object["metadata"]["resourceVersion"] = "1".into();
+    ObjectMeta::edit(&mut object["metadata"])
+        .resource_version()
+        .set("1");
     if let Some(status) = status {
         let mut new = object.clone();
         new["status"] = status;
@@ -152,8 +155,10 @@ pub(crate) fn use_stored(kind: &Kind, sent: &Value, stored: &Value) {
     };
 
     let mut changed = sent.clone();
-    changed["metadata"]["labels"]["changed"] = "yes".into();
-    kontiki_kinds::catalog::json_fields::set_meta(&mut changed, "managedFields", None);
+    let mut metadata = ObjectMeta::edit(&mut changed["metadata"]).create();
+    metadata.labels().create().entry("changed").set("yes");
+    metadata.managed_fields().remove();
+
     if let Ok(mut patched) = patch::strategic(stored, &changed, &kind.gvk()) {
         apply::track_update(
             kind.type_ref(),

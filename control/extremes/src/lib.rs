@@ -31,6 +31,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use kontiki_kinds::admission::Plugin;
 use kontiki_kinds::catalog::{Kind, kinds};
 use kontiki_schema::table::Element;
+use kontiki_schema::typed::meta_v1::ObjectMeta;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -59,9 +60,8 @@ pub fn examples() -> Vec<(&'static Kind, Value)> {
         let mut object = found
             .unwrap_or_else(|| panic!("examples.yaml has no {}", kind.kind))
             .clone();
-        if object["metadata"]["name"].is_null() {
-            object["metadata"]["name"] = "web".into();
-        }
+        let mut metadata = ObjectMeta::edit(&mut object["metadata"]).create();
+        metadata.name().set_default("web");
         object
     };
 
