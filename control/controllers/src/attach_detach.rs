@@ -13,6 +13,7 @@ use k8s_openapi::api::storage::v1::VolumeAttachment;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
 use kontiki_informers::cache::Index;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_informers::{object, volumes};
@@ -203,7 +204,8 @@ fn detachable_at(node: &Node, source: &Attachable, now: Timestamp) -> Option<Tim
         return Some(now);
     }
 
-    let unready = object::node_condition(node, "Ready").filter(|ready| ready.status != "True")?;
+    let unready = object::node_condition(node, "Ready")
+        .filter(|ready| ready.status != Status::True.name())?;
     Some(object::seconds_after(
         unready.last_transition_time.as_ref()?.0,
         limits::FORCED_DETACH_S,

@@ -17,6 +17,7 @@ use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::{Action, Failure};
+use kontiki_informers::conditions::Status;
 use kontiki_informers::measurement::{Measurement, Scale};
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
@@ -29,7 +30,6 @@ use self::metrics::{MetricStatus, Proposal, Workload};
 use self::report::ConditionType::{AbleToScale, ScaledToZero, ScalingActive};
 use self::report::Report;
 use super::cluster::{Changed, Cluster};
-use super::conditions::Status;
 use super::controller::Controller;
 use super::plan::{Attempt, Plan};
 

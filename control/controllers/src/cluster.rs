@@ -55,7 +55,7 @@ pub(crate) mod indexes;
 pub(crate) mod jobs;
 mod lag;
 pub(crate) mod nodes;
-mod scales;
+pub(crate) mod scales;
 pub(crate) mod services;
 
 macro_rules! define_changed {

@@ -12,6 +12,7 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::tz::TimeZone;
 use kontiki_informers::action::{Action, Propagation};
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
@@ -24,7 +25,7 @@ use self::times::Missed;
 use super::cluster::jobs::ConditionType;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::plan::{Attempt, OutcomeEvents, Plan, Step};
+use super::plan::{Attempt, EventText, OutcomeEvents, Plan, Step};
 use super::{limits, pods};
 
 #[derive(Debug, Default)]
@@ -83,7 +84,7 @@ fn outcome(job: &Job) -> Option<ConditionType> {
     let finals = [ConditionType::Complete, ConditionType::Failed];
     conditions
         .iter()
-        .filter(|condition| condition.status == "True")
+        .filter(|condition| condition.status == Status::True.name())
         .find_map(|condition| {
             finals
                 .into_iter()
@@ -284,8 +285,8 @@ fn delete(cron_job: &CronJob, job: &Job) -> Step {
     let outcome_events = OutcomeEvents {
         about: object::reference(&KIND, cron_job),
         component: COMPONENT,
-        success: Some(("SuccessfulDelete", "Deleted job ")),
-        failure: Some(("FailedDelete", "Deleted job: ".into())),
+        success: Some(EventText::new("SuccessfulDelete", "Deleted job ")),
+        failure: Some(EventText::new("FailedDelete", "Deleted job: ")),
     };
     Step {
         action,
@@ -420,8 +421,8 @@ fn create(cron_job: &CronJob, due: Timestamp, zone: &TimeZone) -> Step {
     let outcome_events = OutcomeEvents {
         about: object::reference(&KIND, cron_job),
         component: COMPONENT,
-        success: Some(("SuccessfulCreate", "Created job ")),
-        failure: Some(("FailedCreate", "Error creating job: ".into())),
+        success: Some(EventText::new("SuccessfulCreate", "Created job ")),
+        failure: Some(EventText::new("FailedCreate", "Error creating job: ")),
     };
     let action = Action::Create {
         resource: Resource::JOB,

@@ -22,12 +22,12 @@ use kontiki_schema::typed::metadata;
 use serde_json::{Value, json};
 
 use self::revisions::Revisions;
-use self::rollout::{Goal, Set, Sizes};
+use self::rollout::{Goal, Set, Sizes, Strategy};
 use self::status::Start;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::plan::{Attempt, OutcomeEvents, Plan, Step};
-use super::pods;
+use super::plan::{Attempt, EventText, OutcomeEvents, Plan, Step};
+use super::pods::{self, Rounding};
 
 #[derive(Debug)]
 pub(crate) struct Deployments;
@@ -198,24 +198,27 @@ fn sets(cluster: &Cluster, deployment: &Deployment) -> (Vec<Arc<ReplicaSet>>, Ve
 fn goal(deployment: &Deployment) -> Goal {
     let spec = &deployment.spec;
     let replicas = i64::from(spec.replicas.unwrap_or(1));
-    let strategy = spec.strategy.as_ref();
-    let is_recreate = strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate");
+    let given = spec.strategy.as_ref();
+    let strategy = match given.and_then(|given| given.type_.as_deref()) {
+        Some("Recreate") => Strategy::Recreate,
+        _ => Strategy::RollingUpdate,
+    };
     let rolling = match strategy {
-        Some(strategy) if !is_recreate => strategy.rolling_update.as_ref(),
-        _ => None,
+        Strategy::RollingUpdate => given.and_then(|given| given.rolling_update.as_ref()),
+        Strategy::Recreate => None,
     };
 
     let max_surge = pods::part_of(
         rolling.and_then(|rolling| rolling.max_surge.as_ref()),
         replicas,
-        true,
+        Rounding::Up,
     );
     let mut max_unavailable = pods::part_of(
         rolling.and_then(|rolling| rolling.max_unavailable.as_ref()),
         replicas,
-        false,
+        Rounding::Down,
     );
-    if max_surge == 0 && max_unavailable == 0 && !is_recreate {
+    if max_surge == 0 && max_unavailable == 0 && strategy == Strategy::RollingUpdate {
         // Percentages may round to nothing, and then nothing would ever happen.
         max_unavailable = 1;
     }
@@ -225,7 +228,7 @@ fn goal(deployment: &Deployment) -> Goal {
         replicas,
         max_surge,
         max_unavailable: max_unavailable.min(replicas),
-        is_recreate,
+        strategy,
         is_paused,
     }
 }
@@ -268,7 +271,8 @@ fn roll(cluster: &Cluster, deployment: &Deployment, sets: &Revisions, goal: &Goa
             }
         }
         // Recreate makes the new set only once the old pods are gone.
-        None if goal.is_paused || (goal.is_recreate && new_size == 0 && goal.replicas > 0) => {}
+        None if goal.is_paused
+            || (goal.strategy == Strategy::Recreate && new_size == 0 && goal.replicas > 0) => {}
         None if pods::can_create(cluster, deployment.namespace()) => {
             steps.push(create(cluster, deployment, new_size, &annotations));
         }
@@ -317,10 +321,10 @@ fn create(
     let outcome_events = OutcomeEvents {
         about: object::reference(&KIND, deployment),
         component: COMPONENT,
-        success: (size > 0).then_some(("ScalingReplicaSet", "Created replica set ")),
-        failure: Some((
+        success: (size > 0).then(|| EventText::new("ScalingReplicaSet", "Created replica set ")),
+        failure: Some(EventText::new(
             "ReplicaSetCreateError",
-            "Failed to create new replica set: ".into(),
+            "Failed to create new replica set: ",
         )),
     };
     let action = Action::Create {

@@ -12,24 +12,54 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::Index;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog::selector::LabelSelector;
 use kontiki_rules::events::EventRecord;
+use kontiki_schema::typed::policy_v1;
+use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::cluster::scales::ReadError;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::limits::DISRUPTION_TIMEOUT;
 use super::plan::{Attempt, Plan, Step};
-use super::pods;
+use super::pods::{self, Rounding};
 
 #[derive(Debug)]
 pub(crate) struct Budgets;
 
 const COMPONENT: &str = "controllermanager";
 const KIND: Resource = Resource::POD_DISRUPTION_BUDGET;
+
+/// The reason of the condition `DisruptionAllowed`.
+#[derive(Clone, Copy, PartialEq, Serialize)]
+enum Reason {
+    SufficientPods,
+    InsufficientPods,
+    SyncFailed,
+}
+
+/// How many pods a budget covers, and how many of them must stay healthy.
+struct Expected {
+    pods: i64,
+    healthy: i64,
+}
+
+/// Why the replicas that the pods' owners want are unknown.
+#[derive(Debug, thiserror::Error)]
+enum ScaleError {
+    /// The first read of a `scale` is planned, and leads to another reconcile.
+    #[error("the scale has not been read yet")]
+    NotRead,
+    #[error(transparent)]
+    Unreadable(#[from] ReadError),
+    #[error("found no controllers for pod {0:?}")]
+    NoController(String),
+}
 
 impl Controller for Budgets {
     fn name(&self) -> &'static str {
@@ -126,12 +156,9 @@ fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan
             notices(budget, &pods, &disrupted),
         ),
         Err(ScaleError::NotRead) => return plan,
-        Err(ScaleError::Unknown(why)) => {
-            let message = format!("Failed to calculate the number of expected pods: {why}");
-            let mut status = json!(budget.status.clone().unwrap_or_default());
-            // Fail safe: without the expected count, no eviction is known to be harmless.
-            status["disruptionsAllowed"] = 0.into();
-            status["conditions"] = conditions(budget, "False", "SyncFailed", &why, now);
+        Err(error) => {
+            let message = format!("Failed to calculate the number of expected pods: {error}");
+            let status = failed_status(budget, &error, now);
             (
                 status,
                 vec![warning(budget, "CalculateExpectedPodCountFailed", message)],
@@ -239,17 +266,6 @@ fn disrupted(
         .collect()
 }
 
-enum ScaleError {
-    /// The first read of a `scale` is planned, and leads to another reconcile.
-    NotRead,
-    Unknown(String),
-}
-
-struct Expected {
-    pods: i64,
-    healthy: i64,
-}
-
 fn expected(
     cluster: &Cluster,
     budget: &PodDisruptionBudget,
@@ -258,7 +274,7 @@ fn expected(
     let spec = budget.spec.clone().unwrap_or_default();
     if let Some(limit) = &spec.max_unavailable {
         let scale = scale(cluster, pods)?;
-        let healthy = (scale - pods::part_of(Some(limit), scale, true)).max(0);
+        let healthy = (scale - pods::part_of(Some(limit), scale, Rounding::Up)).max(0);
         return Ok(Expected {
             pods: scale,
             healthy,
@@ -274,7 +290,7 @@ fn expected(
             let scale = scale(cluster, pods)?;
             Ok(Expected {
                 pods: scale,
-                healthy: pods::part_of(Some(percentage), scale, true),
+                healthy: pods::part_of(Some(percentage), scale, Rounding::Up),
             })
         }
         None => Ok(Expected {
@@ -297,7 +313,7 @@ fn scale(cluster: &Cluster, pods: &[&Arc<Pod>]) -> Result<i64, ScaleError> {
             _ if cluster.custom_controller(pod).is_some() => {
                 let uid = owner.uid.as_str();
                 let scale = cluster.scales.get(uid).ok_or(ScaleError::NotRead)?;
-                let replicas = scale.replicas.clone().map_err(ScaleError::Unknown)?;
+                let replicas = scale.replicas.clone()?;
                 Some((uid, Some(replicas)))
             }
             "ReplicationController" => own(cluster.replication_controllers.get(&key), &owner.uid)
@@ -315,9 +331,8 @@ fn scale(cluster: &Cluster, pods: &[&Arc<Pod>]) -> Result<i64, ScaleError> {
             _ => None,
         };
 
-        let (uid, replicas) = found.ok_or_else(|| {
-            ScaleError::Unknown(format!("found no controllers for pod {:?}", pod.name()))
-        })?;
+        let (uid, replicas) =
+            found.ok_or_else(|| ScaleError::NoController(pod.name().to_owned()))?;
         // By uid, so that an owner counts once for all of its pods.
         scales.insert(uid, i64::from(replicas.unwrap_or(1)));
     }
@@ -346,10 +361,10 @@ fn status(
         0
     };
 
-    let (status, reason) = if allowed > 0 {
-        ("True", "SufficientPods")
+    let reason = if allowed > 0 {
+        Reason::SufficientPods
     } else {
-        ("False", "InsufficientPods")
+        Reason::InsufficientPods
     };
     json!({
         "observedGeneration": budget.metadata.generation,
@@ -358,18 +373,29 @@ fn status(
         "expectedPods": expected.pods,
         "disruptionsAllowed": allowed,
         "disruptedPods": disrupted,
-        "conditions": conditions(budget, status, reason, "", now),
+        "conditions": conditions(budget, reason, "", now),
     })
+}
+
+/// Fails safe: without the expected count, no eviction is known to be harmless.
+fn failed_status(budget: &PodDisruptionBudget, error: &ScaleError, now: Timestamp) -> Value {
+    let conditions = conditions(budget, Reason::SyncFailed, &error.to_string(), now);
+
+    let mut status = json!(budget.status.clone().unwrap_or_default());
+    let mut edited = policy_v1::PodDisruptionBudgetStatus::edit(&mut status);
+    edited.disruptions_allowed().set(0);
+    edited.conditions().set_items(conditions);
+    status
 }
 
 /// The condition `DisruptionAllowed`, as the only one.
 fn conditions(
     budget: &PodDisruptionBudget,
-    status: &str,
-    reason: &str,
+    reason: Reason,
     message: &str,
     now: Timestamp,
-) -> Value {
+) -> Vec<Value> {
+    let status = Status::from(reason == Reason::SufficientPods);
     let old = budget
         .status
         .iter()
@@ -377,7 +403,7 @@ fn conditions(
     let (own, others): (Vec<_>, Vec<_>) = old.partition(|old| old.type_ == "DisruptionAllowed");
     let since = own
         .first()
-        .filter(|old| old.status == status)
+        .filter(|old| old.status == status.name())
         .map(|old| old.last_transition_time.clone());
 
     let own = json!({
@@ -395,18 +421,14 @@ fn with_removals(budget: &PodDisruptionBudget, mut status: Value) -> Value {
         .status
         .as_ref()
         .and_then(|status| status.disrupted_pods.as_ref());
-    let wanted = status["disruptedPods"]
-        .as_object()
-        .is_some_and(|wanted| !wanted.is_empty());
-    if !wanted {
-        status["disruptedPods"] = Value::Null;
-        return status;
-    }
 
-    for name in old.into_iter().flat_map(BTreeMap::keys) {
-        if status["disruptedPods"].get(name).is_none() {
-            status["disruptedPods"][name] = Value::Null;
+    match &mut status["disruptedPods"] {
+        Value::Object(wanted) if !wanted.is_empty() => {
+            for name in old.into_iter().flat_map(BTreeMap::keys) {
+                wanted.entry(name).or_insert(Value::Null);
+            }
         }
+        none => *none = Value::Null,
     }
     status
 }

@@ -291,8 +291,8 @@ impl Driver {
             self.enqueue(&changed);
         }
 
-        for (owner, replicas) in scales {
-            let changed = self.cluster.record_scale(owner, replicas, now);
+        for read in scales {
+            let changed = self.cluster.record_scale(read, now);
             self.enqueue(&changed);
         }
 

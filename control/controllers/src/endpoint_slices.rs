@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::endpoints::{resolve, selector, services_of};
+use super::endpoints::{Port, resolve, selector, services_of};
 use super::plan::{Attempt, Plan, Step};
 use super::pods::names::Suffixes;
 use super::{limits, pods};
@@ -119,8 +119,12 @@ fn changes_endpoints(change: &Change<Node>) -> bool {
     }
 }
 
-/// Address family, and names, numbers and protocols of ports.
-type Group = (String, Vec<(Option<String>, i32, String)>);
+/// What the endpoints of one slice have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Group {
+    family: String,
+    ports: Vec<Port>,
+}
 
 /// The slices of a Service, whoever manages them.
 pub(super) fn of_service<'a>(
@@ -219,7 +223,7 @@ fn sync(
     new.retain(|(group, chunk)| {
         let Some(at) = surplus
             .iter()
-            .position(|slice| slice.address_type == group.0)
+            .position(|slice| slice.address_type == group.family)
         else {
             return true;
         };
@@ -315,7 +319,10 @@ fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
             let mut endpoint = endpoint(cluster, pod, address, service.name(), publishes_all);
             endpoint.hints = hints(&endpoint, spec.traffic_distribution.as_deref());
             groups
-                .entry((family, ports.clone()))
+                .entry(Group {
+                    family,
+                    ports: ports.clone(),
+                })
                 .or_default()
                 .endpoints
                 .push(endpoint);
@@ -323,8 +330,9 @@ fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
     }
 
     for family in families {
-        if !groups.keys().any(|(other, _)| *other == family) {
-            groups.insert((family, Vec::new()), Pending::default());
+        if !groups.keys().any(|group| group.family == family) {
+            let ports = Vec::new();
+            groups.insert(Group { family, ports }, Pending::default());
         }
     }
     groups
@@ -388,15 +396,15 @@ fn hints(endpoint: &Endpoint, distribution: Option<&str>) -> Option<EndpointHint
 
 fn group_of(slice: &EndpointSlice) -> Group {
     let ports = slice.ports.iter().flatten();
-    let port = |port: &EndpointPort| {
-        let name = port.name.clone().filter(|name| !name.is_empty());
-        (
-            name,
-            port.port.unwrap_or(0),
-            port.protocol.clone().unwrap_or_else(|| "TCP".into()),
-        )
+    let port = |port: &EndpointPort| Port {
+        name: port.name.clone().filter(|name| !name.is_empty()),
+        number: port.port.unwrap_or(0),
+        protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
     };
-    (slice.address_type.clone(), ports.map(port).collect())
+    Group {
+        family: slice.address_type.clone(),
+        ports: ports.map(port).collect(),
+    }
 }
 
 fn identity(endpoint: &Endpoint) -> (&[String], Option<&str>) {
@@ -482,7 +490,7 @@ fn replacing(old: Option<&BTreeMap<String, String>>, new: &BTreeMap<String, Stri
     patch
 }
 
-fn ports(service: &Service, (_, ports): &Group) -> Vec<EndpointPort> {
+fn ports(service: &Service, group: &Group) -> Vec<EndpointPort> {
     let declared = service
         .spec
         .iter()
@@ -490,13 +498,13 @@ fn ports(service: &Service, (_, ports): &Group) -> Vec<EndpointPort> {
     let app_protocols: BTreeMap<_, _> = declared
         .map(|port| (&port.name, &port.app_protocol))
         .collect();
-    let port = |(name, port, protocol): &(Option<String>, i32, String)| EndpointPort {
-        name: Some(name.clone().unwrap_or_default()),
-        port: Some(*port),
-        protocol: Some(protocol.clone()),
-        app_protocol: app_protocols.get(name).copied().cloned().flatten(),
+    let port = |port: &Port| EndpointPort {
+        name: Some(port.name.clone().unwrap_or_default()),
+        port: Some(port.number),
+        protocol: Some(port.protocol.clone()),
+        app_protocol: app_protocols.get(&port.name).copied().cloned().flatten(),
     };
-    ports.iter().map(port).collect()
+    group.ports.iter().map(port).collect()
 }
 
 fn create(
@@ -517,7 +525,7 @@ fn create(
             "annotations": metadata.annotations,
             "ownerReferences": [object::controller_reference(&Resource::SERVICE, service)],
         },
-        "addressType": group.0,
+        "addressType": group.family,
         "endpoints": endpoints,
         "ports": ports(service, group),
     });

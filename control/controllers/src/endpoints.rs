@@ -18,6 +18,7 @@ use kontiki_informers::resource::{Key, Resource};
 use kontiki_rules::containers::long_running;
 use serde_json::{Value, json};
 
+use super::cluster::services::ServiceType;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, Plan};
@@ -144,7 +145,7 @@ pub(super) fn services_of(cluster: &Cluster, pod: &Pod, keys: &mut Vec<Key>) {
 /// The labels of the pods behind a Service, unless somebody else manages its endpoints.
 pub(super) fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
     let spec = service.spec.as_ref()?;
-    let is_alias = spec.type_.as_deref() == Some("ExternalName");
+    let is_alias = ServiceType::of(spec) == ServiceType::ExternalName;
     spec.selector
         .as_ref()
         .filter(|s| !s.is_empty() && !is_alias)
@@ -174,7 +175,20 @@ fn remove(cluster: &Cluster, key: &Key) -> Plan {
     plan
 }
 
-type Ports = Vec<(Option<String>, i32, String)>;
+/// A port of a Service, with the number that it has at an endpoint.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Port {
+    pub name: Option<String>,
+    pub number: i32,
+    pub protocol: String,
+}
+
+/// The addresses that have the same ports.
+#[derive(Default)]
+struct Addresses {
+    ready: Vec<EndpointAddress>,
+    not_ready: Vec<EndpointAddress>,
+}
 
 /// The subsets, and whether addresses were left out.
 fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) {
@@ -190,7 +204,7 @@ fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) 
     let mut selected = cluster.pods.labelled(service.namespace(), selector);
     selected.sort_by_key(|pod| !pods::is_ready(pod));
 
-    let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
+    let mut groups: BTreeMap<Vec<Port>, Addresses> = BTreeMap::new();
     let mut count = 0;
     for pod in selected {
         if pods::is_finished(pod) || (pod.is_terminating() && !publishes_all) {
@@ -210,7 +224,7 @@ fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) 
         }
         count += 1;
 
-        let (ready, not_ready) = groups.entry(ports).or_default();
+        let Addresses { ready, not_ready } = groups.entry(ports).or_default();
         if pods::is_ready(pod) || publishes_all {
             ready.push(address);
         } else {
@@ -220,10 +234,7 @@ fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) 
     (finish(groups, declared), false)
 }
 
-fn finish(
-    groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)>,
-    declared: &[ServicePort],
-) -> Vec<EndpointSubset> {
+fn finish(groups: BTreeMap<Vec<Port>, Addresses>, declared: &[ServicePort]) -> Vec<EndpointSubset> {
     let app_protocols: BTreeMap<_, _> = declared
         .iter()
         .filter_map(|port| Some((&port.name, port.app_protocol.clone()?)))
@@ -235,14 +246,14 @@ fn finish(
 
     groups
         .into_iter()
-        .map(|(ports, (ready, not_ready))| {
+        .map(|(ports, Addresses { ready, not_ready })| {
             let ports: Vec<EndpointPort> = ports
                 .into_iter()
-                .map(|(name, port, protocol)| EndpointPort {
-                    app_protocol: app_protocols.get(&name).cloned(),
-                    name,
-                    port,
-                    protocol: Some(protocol),
+                .map(|port| EndpointPort {
+                    app_protocol: app_protocols.get(&port.name).cloned(),
+                    name: port.name,
+                    port: port.number,
+                    protocol: Some(port.protocol),
                 })
                 .collect();
             EndpointSubset {
@@ -283,9 +294,8 @@ fn address(pod: &Pod, service: &Service) -> Option<EndpointAddress> {
     })
 }
 
-/// Names, numbers and protocols; named target ports are looked up. Those that the pod lacks are
-/// left out.
-pub(super) fn resolve(ports: &[ServicePort], pod: &Pod) -> Ports {
+/// Looks up named target ports in the pod, and leaves out those that it lacks.
+pub(super) fn resolve(ports: &[ServicePort], pod: &Pod) -> Vec<Port> {
     let mut named = HashMap::new();
     for port in long_running(pod).flat_map(|container| container.ports.iter().flatten()) {
         named
@@ -303,13 +313,14 @@ pub(super) fn resolve(ports: &[ServicePort], pod: &Pod) -> Ports {
             Some(IntOrString::Int(number)) => *number,
             Some(IntOrString::String(name)) => *named.get(&(Some(name.as_str()), protocol))?,
         };
-        Some((port.name.clone(), number, protocol.to_owned()))
+        Some(Port {
+            name: port.name.clone(),
+            number,
+            protocol: protocol.to_owned(),
+        })
     };
     ports.iter().filter_map(resolve).collect()
 }
-
-#[cfg(test)]
-mod tests;
 
 /// Address families and addresses of a pod.
 pub(crate) fn addresses(pod: &Pod) -> Vec<(String, String)> {
@@ -330,3 +341,6 @@ pub(crate) fn family(address: &str) -> Option<String> {
     let is_ipv4 = address.parse::<IpAddr>().ok()?.is_ipv4();
     Some(if is_ipv4 { "IPv4" } else { "IPv6" }.to_owned())
 }
+
+#[cfg(test)]
+mod tests;

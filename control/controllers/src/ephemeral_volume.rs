@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::plan::{Attempt, OutcomeEvents, Plan, Step};
+use super::plan::{Attempt, EventText, OutcomeEvents, Plan, Step};
 use super::pods;
 
 #[derive(Debug)]
@@ -96,7 +96,7 @@ fn create(pod: &Pod, volume: &str, claim: &Key, template: &PersistentVolumeClaim
         about: object::reference(&Resource::POD, pod),
         component: COMPONENT,
         success: None,
-        failure: Some(("FailedBinding", failure.into())),
+        failure: Some(EventText::new("FailedBinding", failure)),
     };
     let resource = Resource::PERSISTENT_VOLUME_CLAIM;
     let action = Action::Create {

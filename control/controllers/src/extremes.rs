@@ -23,9 +23,11 @@ use kontiki_kinds::catalog::{self, Kind};
 use kontiki_scheduler::decide::{Decision, schedule};
 use kontiki_scheduler::preempt::preempt;
 use kontiki_scheduler::view::ClusterView;
+use kontiki_schema::typed::metadata;
 use serde_json::{Value, json};
 
 use super::autoscaler::tests::{answer, measured};
+use super::cluster::fixture::edit_metadata;
 use super::cluster::{Changed, Cluster};
 use super::plan::Attempt;
 use super::{ControllersConfig, certificate_request, controllers, limits, pods};
@@ -105,7 +107,7 @@ impl World {
                 continue;
             };
             world.put(&resource(kind), object.clone());
-            if kind.kind == "Pod" {
+            if resource(kind) == Resource::POD {
                 let patch = json!({"metadata": {"name": "bound", "uid": "bound"}, "spec": {"nodeName": "web"}});
                 json_patch::merge(&mut object, &patch);
                 world.put(&Resource::POD, object);
@@ -117,7 +119,9 @@ impl World {
     /// Shows an object to the controllers, as their watches do.
     fn put(&mut self, resource: &Resource, mut object: Value) -> Vec<Changed> {
         self.revision += 1;
-        object["metadata"]["resourceVersion"] = self.revision.to_string().into();
+        edit_metadata(&mut object)
+            .resource_version()
+            .set(self.revision.to_string());
         let text = object.to_string();
         macro_rules! watched {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
@@ -125,7 +129,7 @@ impl World {
                     Watched::$variant(WatchEvent::Apply(serde_json::from_str(&text).expect("clients can decode it")))
                 } else)* {
                     self.cluster.graph.add_kind(resource);
-                    let metadata = serde_json::from_value(object["metadata"].clone()).expect("clients can decode it");
+                    let metadata = serde_json::from_value(metadata(&object).json().clone()).expect("clients can decode it");
                     Watched::Other(resource.clone(), WatchEvent::Apply(metadata))
                 }
             };
@@ -140,8 +144,9 @@ impl World {
             let scale =
                 json!({"spec": {"replicas": 2}, "status": {"replicas": 2, "selector": "!absent"}});
             let mut answer = answer(&["900m"]);
-            answer["items"][0]["metadata"]["name"] = "bound".into();
-            answer["items"][0]["describedObject"]["name"] = "bound".into();
+            let names =
+                json!({"metadata": {"name": "bound"}, "describedObject": {"name": "bound"}});
+            json_patch::merge(&mut answer["items"][0], &names);
             changed.extend(
                 self.cluster
                     .feed(measured(autoscaler, &scale, &[answer]), self.now),

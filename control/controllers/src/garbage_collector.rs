@@ -14,6 +14,7 @@ use kontiki_informers::action::{Action, Propagation};
 use kontiki_informers::ownership::{OwnerGraph, Vertex};
 use kontiki_informers::resource::{Key, Target};
 use kontiki_rules::events::EventRecord;
+use kontiki_schema::typed::meta_v1;
 use serde_json::json;
 
 use super::cluster::{Changed, Cluster};
@@ -304,8 +305,10 @@ fn delete(vertex: &Vertex, propagation: Propagation) -> Step {
 }
 
 fn patch_metadata(vertex: &Vertex, mut metadata: serde_json::Value) -> Step {
-    metadata["resourceVersion"] = json!(vertex.resource_version);
-    metadata["uid"] = json!(vertex.uid);
+    let mut edited = meta_v1::ObjectMeta::edit(&mut metadata);
+    edited.resource_version().set(&*vertex.resource_version);
+    edited.uid().set(&*vertex.uid);
+
     let patch = json!({"metadata": metadata});
     Action::Patch {
         target: vertex.target(),

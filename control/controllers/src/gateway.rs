@@ -75,7 +75,7 @@ impl Controller for Gateways {
 
         let (kind, name) = key.name.split_once('/').unwrap_or_default();
         let key = Key::new(&key.namespace, name);
-        if kind == "Secret" {
+        if kind == Resource::SECRET.kind {
             return serve::withdraw(cluster, &key);
         }
 

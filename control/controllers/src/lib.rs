@@ -43,7 +43,6 @@ use self::io::{kinds, measure};
 use crate::watchdog::Watchdog;
 
 mod burst;
-mod conditions;
 pub mod controller;
 mod driver;
 #[cfg(test)]

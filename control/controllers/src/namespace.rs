@@ -5,22 +5,23 @@
 //! events, so before the finalizer `kubernetes` is removed, the API must confirm for every kind
 //! that nothing is left.
 
-use std::collections::BTreeMap;
+mod conditions;
 
-use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
+use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::{Action, Failure};
-use kontiki_informers::object;
+use kontiki_informers::action::Action;
 use kontiki_informers::object::Object;
 use kontiki_informers::ownership::Vertex;
 use kontiki_informers::resource::{Key, Resource};
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, Plan, Step};
 
-const CONTENT_FAILURE: &str = "NamespaceDeletionContentFailure";
+/// The finalizer in a namespace's spec that this controller removes.
+const FINALIZER: &str = "kubernetes";
 
 #[derive(Debug)]
 pub(crate) struct Namespaces;
@@ -71,7 +72,7 @@ fn is_held(namespace: &Namespace) -> bool {
         .spec
         .iter()
         .flat_map(|s| s.finalizers.iter().flatten())
-        .any(|f| f == "kubernetes")
+        .any(|f| f == FINALIZER)
 }
 
 fn empty(cluster: &Cluster, namespace: &Namespace, attempt: &Attempt, now: Timestamp) -> Plan {
@@ -86,7 +87,7 @@ fn empty(cluster: &Cluster, namespace: &Namespace, attempt: &Attempt, now: Times
     let content = cluster.graph.in_namespace(name);
     let remaining: Vec<&Vertex> = content.filter(is_deletable).collect();
 
-    let conditions = conditions(namespace, &remaining, attempt, now);
+    let conditions = conditions::of(namespace, &remaining, attempt, now);
     if namespace
         .status
         .as_ref()
@@ -136,157 +137,23 @@ fn finalize(namespace: &Namespace) -> Step {
         .spec
         .iter()
         .flat_map(|s| s.finalizers.iter().flatten());
-    let remaining: Vec<&String> = held.filter(|f| *f != "kubernetes").collect();
+    let remaining = held.map(String::as_str).filter(|name| *name != FINALIZER);
 
     let mut object: Value =
         serde_json::to_value(namespace).expect("a namespace can be written as JSON");
     object["apiVersion"] = "v1".into();
     object["kind"] = "Namespace".into();
-    object["spec"] = json!({"finalizers": remaining});
+
+    let mut edited = core_v1::Namespace::edit(&mut object);
+    edited.spec().create().finalizers().set_items(remaining);
     // Our status update in the previous batch has changed the resourceVersion.
-    if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.remove("resourceVersion");
-    }
+    edited.metadata().resource_version().remove();
+
     Action::Finalize {
         name: namespace.name().to_owned(),
         object,
     }
     .into()
-}
-
-/// Upstream's conditions about what delays the deletion.
-fn conditions(
-    namespace: &Namespace,
-    remaining: &[&Vertex],
-    attempt: &Attempt,
-    now: Timestamp,
-) -> Option<Vec<NamespaceCondition>> {
-    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    let mut finalizers: BTreeMap<&str, usize> = BTreeMap::new();
-    for vertex in remaining.iter().filter(|v| v.terminating) {
-        let resource = &*vertex.resource;
-        // Upstream adds the dot even for the core group.
-        *counts
-            .entry(format!("{}.{}", resource.plural, resource.group))
-            .or_default() += 1;
-        for finalizer in &vertex.finalizers {
-            *finalizers.entry(finalizer).or_default() += 1;
-        }
-    }
-
-    let content: Vec<String> = counts
-        .iter()
-        .map(|(kind, n)| format!("{kind} has {n} resource instances"))
-        .collect();
-    let held: Vec<String> = finalizers
-        .iter()
-        .map(|(f, n)| format!("{f} in {n} resource instances"))
-        .collect();
-
-    let old = namespace
-        .status
-        .as_ref()
-        .and_then(|s| s.conditions.as_deref())
-        .unwrap_or_default();
-    let error = content_failure(old, attempt);
-
-    let facts = [
-        (
-            "NamespaceDeletionDiscoveryFailure",
-            false,
-            ("DiscoveryFailed", String::new()),
-            (
-                "ResourcesDiscovered",
-                "All resources successfully discovered",
-            ),
-        ),
-        (
-            "NamespaceDeletionGroupVersionParsingFailure",
-            false,
-            ("GroupVersionParsingFailed", String::new()),
-            (
-                "ParsedGroupVersions",
-                "All legacy kube types successfully parsed",
-            ),
-        ),
-        (
-            CONTENT_FAILURE,
-            error.is_some(),
-            ("ContentDeletionFailed", error.unwrap_or_default()),
-            (
-                "ContentDeleted",
-                "All content successfully deleted, may be waiting on finalization",
-            ),
-        ),
-        (
-            "NamespaceContentRemaining",
-            !content.is_empty(),
-            (
-                "SomeResourcesRemain",
-                format!("Some resources are remaining: {}", content.join(", ")),
-            ),
-            ("ContentRemoved", "All content successfully removed"),
-        ),
-        (
-            "NamespaceFinalizersRemaining",
-            !held.is_empty(),
-            (
-                "SomeFinalizersRemain",
-                format!(
-                    "Some content in the namespace has finalizers remaining: {}",
-                    held.join(", ")
-                ),
-            ),
-            (
-                "ContentHasNoFinalizers",
-                "All content-preserving finalizers finished",
-            ),
-        ),
-    ];
-
-    // A namespace that goes at once needs no write.
-    if old.is_empty() && facts.iter().all(|(_, holds, ..)| !holds) {
-        return None;
-    }
-
-    let conditions: Vec<NamespaceCondition> = facts
-        .into_iter()
-        .map(|(kind, holds, bad, good)| {
-            let known = old.iter().find(|c| c.type_ == kind);
-            let (status, (reason, message)) = if holds {
-                ("True", bad)
-            } else {
-                ("False", (good.0, good.1.to_owned()))
-            };
-            let since = known
-                .filter(|c| c.status == status)
-                .and_then(|c| c.last_transition_time.clone());
-            NamespaceCondition {
-                type_: kind.into(),
-                status: status.into(),
-                reason: Some(reason.into()),
-                message: Some(message),
-                last_transition_time: Some(since.unwrap_or_else(|| object::time(now))),
-            }
-        })
-        .collect();
-    Some(conditions)
-}
-
-/// The message of [`CONTENT_FAILURE`], if that holds.
-fn content_failure(old: &[NamespaceCondition], attempt: &Attempt) -> Option<String> {
-    match attempt.last.as_ref()? {
-        // A conflict says nothing about the deletions. If it cleared the condition, two leaders
-        // would set and clear it in turn.
-        Failure::Conflict(_) => {
-            let known = old.iter().find(|c| c.type_ == CONTENT_FAILURE);
-            known.filter(|c| c.status == "True")?.message.clone()
-        }
-        failure if failure.is_stale_cache() => None,
-        failure => Some(format!(
-            "Failed to delete all resource types, 1 remaining: {failure}"
-        )),
-    }
 }
 
 #[cfg(test)]

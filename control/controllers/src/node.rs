@@ -9,6 +9,7 @@
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object::Object;
 pub(super) use kontiki_rules::taints::{NOT_READY, OUT_OF_SERVICE, UNREACHABLE};
 
@@ -18,7 +19,6 @@ pub(super) use self::removal::ask_for_fencing;
 pub(crate) use self::replicas::StrandedReplicas;
 use super::cluster::Cluster;
 use crate::cluster::nodes::ready_status;
-use crate::conditions::Status;
 
 mod eviction;
 mod health;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::Index;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_informers::{object, volumes};
@@ -23,7 +24,6 @@ use kontiki_rules::events::EventRecord;
 use kontiki_rules::volumes::has_run;
 
 use super::cluster::{Changed, Cluster};
-use super::conditions::Status;
 use super::controller::Controller;
 use super::plan::{Attempt, Plan};
 use super::pods;
@@ -151,16 +151,26 @@ impl Controller for PersistentVolumes {
 
 fn claim_event(
     claim: &PersistentVolumeClaim,
-    warning: bool,
     reason: &'static str,
     message: String,
 ) -> EventRecord {
     EventRecord {
         about: object::reference(&CLAIM, claim),
         component: COMPONENT,
-        warning,
+        warning: false,
         reason,
         message,
+    }
+}
+
+fn claim_warning(
+    claim: &PersistentVolumeClaim,
+    reason: &'static str,
+    message: String,
+) -> EventRecord {
+    EventRecord {
+        warning: true,
+        ..claim_event(claim, reason, message)
     }
 }
 

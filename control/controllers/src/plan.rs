@@ -22,10 +22,26 @@ use serde_json::{Value, json};
 pub(crate) struct OutcomeEvents {
     pub about: ObjectReference,
     pub component: &'static str,
-    /// Reason, and the message up to the name of the written object.
-    pub success: Option<(&'static str, &'static str)>,
-    /// Reason, and the message up to the error.
-    pub failure: Option<(&'static str, Cow<'static, str>)>,
+    /// Its message ends with the name of the written object.
+    pub success: Option<EventText>,
+    /// Its message ends with the error.
+    pub failure: Option<EventText>,
+}
+
+/// What an event says, as far as that is known before the action.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct EventText {
+    pub reason: &'static str,
+    pub message_prefix: Cow<'static, str>,
+}
+
+impl EventText {
+    pub(crate) fn new(reason: &'static str, message_prefix: impl Into<Cow<'static, str>>) -> Self {
+        Self {
+            reason,
+            message_prefix: message_prefix.into(),
+        }
+    }
 }
 
 /// An action, and the events that report its outcome.

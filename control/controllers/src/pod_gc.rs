@@ -8,12 +8,12 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
 use kontiki_informers::cache::Index;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource, Target};
 use serde_json::json;
 
 use super::cluster::{Changed, Cluster};
-use super::conditions::Status;
 use super::controller::Controller;
 use super::plan::{Attempt, Plan, Step};
 use super::{limits, pods};
@@ -116,9 +116,9 @@ fn mark(pod: &Pod) -> Option<&PodCondition> {
 
 /// The condition of a pod that somebody means to delete. A node ends pods without deleting them.
 fn pending_disruption(pod: &Pod) -> Option<&PodCondition> {
-    let condition = pods::condition(pod, "DisruptionTarget")?;
+    let condition = pods::true_condition(pod, "DisruptionTarget")?;
     let is_by_node = condition.reason.as_deref() == Some("TerminationByKubelet");
-    (condition.status == "True" && !is_by_node && pods::is_active(pod)).then_some(condition)
+    (!is_by_node && pods::is_active(pod)).then_some(condition)
 }
 
 /// Withdraws the [`mark`] of a pod whose node has returned, or that of an abandoned eviction or

@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
 use kontiki_informers::codec::Codec;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 pub(crate) use kontiki_informers::pods::{
@@ -20,9 +21,8 @@ use kontiki_kinds::{catalog, verbs};
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
-use super::conditions::Status;
 use super::limits;
-use super::plan::{OutcomeEvents, Step};
+use super::plan::{EventText, OutcomeEvents, Step};
 
 pub(crate) mod claims;
 pub(crate) mod names;
@@ -51,15 +51,21 @@ pub(crate) enum Phase {
     Other,
 }
 
-pub(crate) fn phase(pod: &Pod) -> Phase {
-    match kontiki_informers::pods::phase(pod) {
-        "Pending" => Phase::Pending,
-        "Running" => Phase::Running,
-        "Succeeded" => Phase::Succeeded,
-        "Failed" => Phase::Failed,
-        "Unknown" => Phase::Unknown,
-        _ => Phase::Other,
+impl Phase {
+    pub(crate) fn parse(text: &str) -> Self {
+        match text {
+            "Pending" => Self::Pending,
+            "Running" => Self::Running,
+            "Succeeded" => Self::Succeeded,
+            "Failed" => Self::Failed,
+            "Unknown" => Self::Unknown,
+            _ => Self::Other,
+        }
     }
+}
+
+pub(crate) fn phase(pod: &Pod) -> Phase {
+    Phase::parse(kontiki_informers::pods::phase(pod))
 }
 
 /// Returns `None` if the pod has no such condition.
@@ -121,14 +127,23 @@ pub(crate) fn per_node(pods: &[Arc<Pod>]) -> BTreeMap<String, usize> {
     counts
 }
 
+#[derive(Clone, Copy)]
+pub(crate) enum Rounding {
+    Down,
+    Up,
+}
+
 /// A number, or a percentage of `total`.
-pub(crate) fn part_of(value: Option<&IntOrString>, total: i64, rounds_up: bool) -> i64 {
+pub(crate) fn part_of(value: Option<&IntOrString>, total: i64, rounding: Rounding) -> i64 {
     match value {
         None => 0,
         Some(IntOrString::Int(number)) => i64::from(*number),
         Some(IntOrString::String(text)) => {
             let percent: i64 = text.trim_end_matches('%').parse().unwrap_or(0);
-            (total * percent + if rounds_up { 99 } else { 0 }) / 100
+            match rounding {
+                Rounding::Down => total * percent / 100,
+                Rounding::Up => (total * percent + 99) / 100,
+            }
         }
     }
 }
@@ -187,8 +202,8 @@ pub(crate) fn create(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
         object,
     };
     let events = OutcomeEvents {
-        success: Some(("SuccessfulCreate", "Created pod: ")),
-        failure: Some(("FailedCreate", "Error creating: ".into())),
+        success: Some(EventText::new("SuccessfulCreate", "Created pod: ")),
+        failure: Some(EventText::new("FailedCreate", "Error creating: ")),
         ..outcome_events
     };
     Step {
@@ -201,8 +216,8 @@ pub(crate) fn create(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
 #[must_use]
 pub(crate) fn delete(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
     let events = OutcomeEvents {
-        success: Some(("SuccessfulDelete", "Deleted pod: ")),
-        failure: Some(("FailedDelete", "Error deleting: ".into())),
+        success: Some(EventText::new("SuccessfulDelete", "Deleted pod: ")),
+        failure: Some(EventText::new("FailedDelete", "Error deleting: ")),
         ..outcome_events
     };
     Step {

@@ -16,9 +16,10 @@ use kontiki_informers::action::Failure;
 use kontiki_informers::cache::Index;
 use kontiki_informers::object;
 use kontiki_informers::object::{Object, selects};
-use kontiki_informers::resource::Key;
+use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog::selector::LabelSelector;
 use kontiki_schema::typed::apps_v1;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 pub(crate) use self::owner::Owner;
@@ -243,6 +244,20 @@ fn next_available<K: Owner>(owner: &K, active: &[Arc<Pod>], now: Timestamp) -> O
         .min()
 }
 
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    replicas: usize,
+    fully_labeled_replicas: usize,
+    ready_replicas: usize,
+    available_replicas: usize,
+    observed_generation: Option<i64>,
+    conditions: Vec<Value>,
+    /// A ReplicationController's status has no such field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    terminating_replicas: Option<usize>,
+}
+
 fn status<K: Owner>(
     owner: &K,
     active: &[Arc<Pod>],
@@ -259,19 +274,15 @@ fn status<K: Owner>(
         template_labels.is_none_or(|l| l.is_empty() || selects(l, pod.metadata.labels.as_ref()))
     };
 
-    let mut status = json!({
-        "replicas": active.len(),
-        "fullyLabeledReplicas": count(&fully_labeled),
-        "readyReplicas": count(&pods::is_ready),
-        "availableReplicas": count(&|p| pods::is_available(p, min_ready(owner), now)),
-        "observedGeneration": owner.metadata().generation,
-        "conditions": conditions(owner, missing, attempt, now),
-    });
-    // A ReplicationController's status has no such field.
-    if K::KIND.group == "apps" {
-        status["terminatingReplicas"] = terminating.into();
-    }
-    status
+    json!(Status {
+        replicas: active.len(),
+        fully_labeled_replicas: count(&fully_labeled),
+        ready_replicas: count(&pods::is_ready),
+        available_replicas: count(&|pod| pods::is_available(pod, min_ready(owner), now)),
+        observed_generation: owner.metadata().generation,
+        conditions: conditions(owner, missing, attempt, now),
+        terminating_replicas: (K::KIND == Resource::REPLICA_SET).then_some(terminating),
+    })
 }
 
 /// Sets `ReplicaFailure` while the API rejects the creation or deletion of pods.

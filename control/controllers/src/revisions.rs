@@ -15,6 +15,7 @@ use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog::selector::LabelSelector;
+use kontiki_schema::typed::apps_v1;
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
@@ -61,9 +62,8 @@ impl Revisions {
             .unwrap_or(0)
             + 1;
 
-        let is_same = |own: &Value| {
-            *own == data || is_same_template(&own["spec"]["template"], &data["spec"]["template"])
-        };
+        let is_same =
+            |own: &Value| *own == data || is_same_template(template_in(own), template_in(&data));
         // Releases that adopted no revisions made a copy of the orphan, and their pods run that
         // copy. It is the younger one, but may have the lower number.
         let found = (0..self.0.len())
@@ -187,9 +187,15 @@ fn restoring(template: &PodTemplateSpec) -> Value {
     json!({"spec": {"template": template}})
 }
 
+/// A revision's data is a patch of its workload, and a StatefulSet has its template in the same
+/// place as a DaemonSet.
+fn template_in(data: &Value) -> &Value {
+    apps_v1::DaemonSet::of(data).spec().template().json()
+}
+
 /// The template that a revision restores.
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    let mut template = revision.data.0["spec"]["template"].clone();
+    let mut template = template_in(&revision.data.0).clone();
     template.as_object_mut()?.remove("$patch");
     PodTemplateSpec::from_value(&template).ok()
 }

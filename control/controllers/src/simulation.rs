@@ -9,10 +9,11 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
 use kontiki_informers::resource::{Key, Resource, Target};
 use kontiki_informers::with_kinds;
+use kontiki_schema::typed::metadata;
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
-use super::cluster::fixture::now;
+use super::cluster::fixture::{edit_metadata, now};
 use super::controller::Controller;
 use super::plan::{Attempt, Plan};
 
@@ -74,7 +75,9 @@ impl Simulation {
     fn put(&mut self, resource: &Resource, mut object: Value) {
         self.version += 1;
         object["kind"] = resource.kind.as_ref().into();
-        object["metadata"]["resourceVersion"] = self.version.to_string().into();
+        edit_metadata(&mut object)
+            .resource_version()
+            .set(self.version.to_string());
         self.cluster.put(object, self.now);
     }
 
@@ -119,33 +122,35 @@ impl Simulation {
 
     /// Whether the conditions of a write hold.
     fn accepts(&self, action: &Action) -> bool {
-        let has = |target: &Target, field: &str, value: &Value| {
-            self.get(&target.resource, &target.key)
-                .is_some_and(|now| value.is_null() || now["metadata"][field] == *value)
+        // An empty uid or resourceVersion sets no condition.
+        let has_uid = |target: &Target, uid: &str| {
+            let stored = self.get(&target.resource, &target.key);
+            stored.is_some_and(|stored| uid.is_empty() || metadata(&stored).uid() == uid)
         };
+        let has_version = |target: &Target, version: &str| {
+            let stored = self.get(&target.resource, &target.key);
+            stored.is_some_and(|stored| {
+                version.is_empty() || metadata(&stored).resource_version() == version
+            })
+        };
+
         match action {
             Action::Create {
                 resource,
                 namespace,
                 object,
-            } => self
-                .get(
-                    resource,
-                    &Key::new(namespace, object["metadata"]["name"].as_str().unwrap()),
-                )
-                .is_none(),
-            Action::RequireAbsent { target, uid } => {
-                !has(target, "uid", &json!((!uid.is_empty()).then_some(uid)))
+            } => {
+                let key = Key::new(namespace, metadata(object).name());
+                self.get(resource, &key).is_none()
             }
+            Action::RequireAbsent { target, uid } => !has_uid(target, uid),
             Action::Patch { target, patch, .. }
             | Action::Certify { target, patch, .. }
-            | Action::AddToken { target, patch, .. } => has(
-                target,
-                "resourceVersion",
-                &patch["metadata"]["resourceVersion"],
-            ),
+            | Action::AddToken { target, patch, .. } => {
+                has_version(target, metadata(patch).resource_version())
+            }
             Action::Delete { target, uid, .. } | Action::RequireLive { target, uid } => {
-                has(target, "uid", &json!(uid))
+                !uid.is_empty() && has_uid(target, uid)
             }
             _ => true,
         }
@@ -197,17 +202,14 @@ impl Simulation {
                 resource, object, ..
             } => {
                 let mut object = object.clone();
-                if resource.kind == "Pod" {
+                if *resource == Resource::POD {
                     (self.start)(&mut object);
                 }
-                let line = format!(
-                    "create {} {}",
-                    resource.kind,
-                    object["metadata"]["name"].as_str().unwrap()
-                );
+                let line = format!("create {} {}", resource.kind, metadata(&object).name());
                 self.version += 1;
-                object["metadata"]["uid"] = format!("uid-{}", self.version).into();
-                object["metadata"]["creationTimestamp"] = self.now.to_string().into();
+                let mut edited = edit_metadata(&mut object);
+                edited.uid().set(format!("uid-{}", self.version));
+                edited.creation_timestamp().set(self.now.to_string());
                 self.put(resource, object);
                 Some(line)
             }

@@ -11,6 +11,7 @@ use kontiki_informers::action::Action;
 use kontiki_informers::cache::Index;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
+use kontiki_informers::volumes::VolumePhase;
 use kontiki_informers::{object, volumes};
 use serde_json::json;
 
@@ -126,17 +127,13 @@ impl Controller for Protection {
 
 /// A claim may be bound before the phase of its volume says so.
 fn is_claimed(volume: &PersistentVolume) -> bool {
-    let phase = volume
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
     let claim = volume
         .spec
         .as_ref()
         .and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
-    match phase {
-        Some("Bound") => true,
-        Some("Released" | "Failed") => false,
+    match VolumePhase::of(volume) {
+        Some(VolumePhase::Bound) => true,
+        Some(VolumePhase::Released | VolumePhase::Failed) => false,
         _ => claim.is_some_and(|uid| !uid.is_empty()),
     }
 }

@@ -6,6 +6,7 @@
 
 mod api;
 mod clock;
+mod failure;
 mod faults;
 mod invariants;
 mod leader;
@@ -24,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::jiff::Timestamp;
 
+use self::failure::Failure;
 use self::faults::Faults;
 use self::planted::Bug;
 use self::state::State;
@@ -171,7 +173,7 @@ fn find(bug: Bug) {
 }
 
 /// Plays a story four times.
-fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<Excused, String> {
+fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<Excused, Failure> {
     let mut expected = VecDeque::new();
     let mut world = World::new("without faults", Faults::default(), bug, timeline);
     for step in &story.steps {
@@ -191,8 +193,10 @@ fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<
         }
 
         let calm = expected.pop_front().unwrap();
-        let races = races::compare(&calm, &faulty)
-            .map_err(|difference| format!("faults change {:?}:{difference}", step.say))?;
+        let races = races::compare(&calm, &faulty).map_err(|difference| Failure::OtherEnd {
+            step: step.say.clone(),
+            difference,
+        })?;
         if races.is_empty() {
             continue;
         }
@@ -233,7 +237,7 @@ fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<
 }
 
 /// Neither a resync nor a new leader may find anything left to do.
-fn expect_rest(mut world: World<'_>) -> Result<(), String> {
+fn expect_rest(mut world: World<'_>) -> Result<(), Failure> {
     world.invariants.has_settled = true;
     world.run_for(limits::RESYNC_PERIOD)?;
     world.elect(Duration::ZERO);

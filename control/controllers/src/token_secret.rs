@@ -10,6 +10,7 @@ use kontiki_informers::action::{Action, Propagation};
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource, Target};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::ControllersConfig;
@@ -77,6 +78,15 @@ impl Controller for TokenSecrets {
     }
 }
 
+/// The entries that a Secret lacks, except for the token, which the executor adds.
+#[derive(Serialize)]
+struct Data<'a> {
+    #[serde(rename = "ca.crt", skip_serializing_if = "Option::is_none")]
+    root_ca: Option<&'a ByteString>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    namespace: Option<ByteString>,
+}
+
 impl TokenSecrets {
     fn fill(&self, secret: &Arc<Secret>, account: Key, uid: &str) -> Plan {
         let held = |name: &str| {
@@ -87,16 +97,16 @@ impl TokenSecrets {
                 .filter(|value| !value.0.is_empty())
         };
 
-        let mut data = json!({});
-        if !self.root_ca.0.is_empty() && held("ca.crt") != Some(&self.root_ca) {
-            data["ca.crt"] = json!(self.root_ca);
-        }
-        if held("namespace").is_none() {
-            data["namespace"] = json!(ByteString(account.namespace.clone().into_bytes()));
-        }
+        let is_ca_outdated = !self.root_ca.0.is_empty() && held("ca.crt") != Some(&self.root_ca);
+        let data = Data {
+            root_ca: is_ca_outdated.then_some(&self.root_ca),
+            namespace: held("namespace")
+                .is_none()
+                .then(|| ByteString(account.namespace.clone().into_bytes())),
+        };
 
         let has_token = held("token").is_some();
-        if has_token && data == json!({}) {
+        if has_token && data.root_ca.is_none() && data.namespace.is_none() {
             return Plan::nothing();
         }
 

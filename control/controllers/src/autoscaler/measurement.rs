@@ -173,7 +173,7 @@ fn described(
     kinds: &[Resource],
 ) -> Result<String, ReadError> {
     // Whichever is named, an autoscaler sees only its own namespace.
-    if object.kind == "Namespace" && group_of(object).is_empty() {
+    if object.kind == Resource::NAMESPACE.kind && group_of(object).is_empty() {
         return Ok("metrics".to_owned());
     }
     let Resource { plural, group, .. } = resource_of(object, kinds)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::measurement::Sample;
 use kontiki_informers::object::Object;
 use kontiki_rules::containers::long_running;
@@ -238,7 +239,7 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
         return true;
     };
 
-    let is_unready = condition.status == "False";
+    let is_unready = condition.status == Status::False.name();
     let is_within = |period: Duration, at: Timestamp| {
         started
             .0

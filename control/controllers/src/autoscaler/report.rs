@@ -5,6 +5,7 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::conditions;
 use kontiki_informers::object;
 use kontiki_rules::events::EventRecord;
 use serde::Serialize;
@@ -12,7 +13,6 @@ use serde_json::json;
 
 use super::metrics::MetricStatus;
 use super::{KIND, NAME};
-use crate::conditions;
 use crate::plan::{Plan, Step};
 
 #[derive(Clone, Copy)]

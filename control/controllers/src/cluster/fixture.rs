@@ -1,6 +1,7 @@
 //! Builds clusters and objects for table tests.
 
-use serde_json::{Value, json};
+use kontiki_schema::typed::meta_v1;
+use serde_json::Value;
 
 use super::*;
 
@@ -19,6 +20,11 @@ pub(crate) fn at(seconds: i64) -> Timestamp {
 /// [`at`] as RFC 3339.
 pub(crate) fn stamp(seconds: i64) -> String {
     at(seconds).to_string()
+}
+
+/// Writes the metadata of an object of any kind.
+pub(crate) fn edit_metadata(object: &mut Value) -> meta_v1::ObjectMetaSetter<'_> {
+    meta_v1::ObjectMeta::edit(&mut object["metadata"]).create()
 }
 
 impl Cluster {
@@ -54,11 +60,10 @@ impl Cluster {
 
     pub(crate) fn put(&mut self, mut object: Value, now: Timestamp) {
         let kind = object["kind"].as_str().unwrap().to_owned();
-        let name = object["metadata"]["name"].as_str().unwrap().to_owned();
-        let meta = object["metadata"].as_object_mut().unwrap();
-        meta.entry("uid")
-            .or_insert_with(|| json!(format!("uid-{name}")));
-        meta.entry("resourceVersion").or_insert_with(|| json!("1"));
+        let mut metadata = edit_metadata(&mut object);
+        let uid = format!("uid-{}", metadata.view().name());
+        metadata.uid().set_default(uid);
+        metadata.resource_version().set_default("1");
 
         macro_rules! dispatch {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog::selector::LabelSelector;
@@ -55,7 +56,7 @@ pub(crate) fn condition(status: &JobStatus, kind: ConditionType) -> Option<&JobC
         .conditions
         .iter()
         .flatten()
-        .find(|condition| condition.type_ == kind.name() && condition.status == "True")
+        .find(|condition| condition.type_ == kind.name() && condition.status == Status::True.name())
 }
 
 /// Returns the final condition of a Job that has finished.

@@ -17,8 +17,14 @@ const DRIFT: SignedDuration = SignedDuration::from_millis(20);
 pub(super) struct Lag {
     /// Arrival minus departure, of the quickest renewal.
     zero: Option<SignedDuration>,
-    /// The longest recent lag, and when it was seen.
-    peak: Option<(Duration, Timestamp)>,
+    peak: Option<Peak>,
+}
+
+/// The longest recent lag.
+#[derive(Clone, Copy, Debug)]
+struct Peak {
+    lag: Duration,
+    seen_at: Timestamp,
 }
 
 impl Lag {
@@ -33,13 +39,13 @@ impl Lag {
 
         self.zero = Some(zero);
         if lag >= self.peak(now) {
-            self.peak = Some((lag, now));
+            self.peak = Some(Peak { lag, seen_at: now });
         }
     }
 
     pub(super) fn peak(&self, now: Timestamp) -> Duration {
         self.peak
-            .filter(|(_, at)| now < *at + HEARTBEAT_LAG_MEMORY)
-            .map_or(Duration::ZERO, |(lag, _)| lag)
+            .filter(|peak| now < peak.seen_at + HEARTBEAT_LAG_MEMORY)
+            .map_or(Duration::ZERO, |peak| peak.lag)
     }
 }

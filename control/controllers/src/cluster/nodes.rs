@@ -1,10 +1,9 @@
 //! Reads the health of Nodes.
 
 use k8s_openapi::api::core::v1::{Node, Taint};
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object::node_condition;
 use kontiki_rules::taints::{NOT_READY, UNREACHABLE};
-
-use crate::conditions::Status;
 
 /// The effects of taints that controllers set or act on.
 #[derive(Clone, Copy, PartialEq)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::action::Failure;
 use kontiki_informers::cache::Change;
 use kontiki_informers::object::Object;
 use kontiki_informers::ownership::Vertex;
@@ -17,11 +18,25 @@ use crate::limits;
 #[derive(Clone, Debug)]
 pub(crate) struct OwnerScale {
     /// The number of replicas, or why it is unknown, for the budget's condition.
-    pub replicas: Result<i32, String>,
+    pub replicas: Result<i32, ReadError>,
     /// Set after a failure.
     pub retry_at: Option<Timestamp>,
     /// The owner's resource version before the read.
     resource_version: Box<str>,
+}
+
+/// The answer to a read of an owner's `scale`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ScaleRead {
+    pub owner: Vertex,
+    pub replicas: Result<i32, ReadError>,
+}
+
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("cannot read {path}: {failure}")]
+pub(crate) struct ReadError {
+    pub path: String,
+    pub failure: Failure,
 }
 
 impl OwnerScale {
@@ -43,12 +58,8 @@ impl Cluster {
     }
 
     /// Keeps the result of a read until the owner is gone, and reports the owner as in a resync.
-    pub(crate) fn record_scale(
-        &mut self,
-        owner: Vertex,
-        replicas: Result<i32, String>,
-        now: Timestamp,
-    ) -> Vec<Changed> {
+    pub(crate) fn record_scale(&mut self, read: ScaleRead, now: Timestamp) -> Vec<Changed> {
+        let ScaleRead { owner, replicas } = read;
         let Some(current) = self.graph.get(&owner.uid).cloned().map(Arc::new) else {
             return Vec::new();
         };

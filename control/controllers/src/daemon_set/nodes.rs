@@ -11,6 +11,7 @@ use kontiki_rules::affinity;
 use kontiki_scheduler::filter::untolerated;
 
 use super::{Changes, View, event};
+use crate::cluster::nodes::Effect;
 use crate::pods::Phase;
 use crate::{limits, pods};
 
@@ -45,10 +46,10 @@ pub(crate) fn probe(template: &PodTemplateSpec) -> Pod {
 pub(crate) fn fit(probe: &Pod, node: &Node) -> Fit {
     let is_chosen = pods::node_name(probe).is_none_or(|name| name == node.name())
         && affinity::accepts(probe, node);
-    let tolerates = |effects: &[&str]| untolerated(probe, node, effects).next().is_none();
-    let stays = is_chosen && tolerates(&["NoExecute"]);
+    let tolerates = |effect: Effect| untolerated(probe, node, &[effect.name()]).next().is_none();
+    let stays = is_chosen && tolerates(Effect::NoExecute);
     Fit {
-        starts: stays && tolerates(&["NoSchedule"]),
+        starts: stays && tolerates(Effect::NoSchedule),
         stays,
     }
 }

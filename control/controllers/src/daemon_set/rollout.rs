@@ -3,18 +3,34 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::apps::v1::RollingUpdateDaemonSet;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_informers::object::Object;
 
 use super::{Changes, View};
-use crate::pods;
+use crate::pods::{self, Rounding};
 
-/// `None` for `OnDelete`.
-fn rolling<'a>(view: &View<'a>) -> Option<Option<&'a RollingUpdateDaemonSet>> {
-    let strategy = view.set.spec.update_strategy.as_ref();
-    let is_manual = strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete");
-    (!is_manual).then(|| strategy.and_then(|strategy| strategy.rolling_update.as_ref()))
+/// How pods of old revisions are replaced.
+enum Strategy<'a> {
+    OnDelete,
+    RollingUpdate {
+        max_surge: Option<&'a IntOrString>,
+        max_unavailable: Option<&'a IntOrString>,
+    },
+}
+
+impl<'a> Strategy<'a> {
+    fn of(view: &View<'a>) -> Self {
+        let strategy = view.set.spec.update_strategy.as_ref();
+        let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
+        match strategy.and_then(|strategy| strategy.type_.as_deref()) {
+            Some("OnDelete") => Self::OnDelete,
+            _ => Self::RollingUpdate {
+                max_surge: rolling.and_then(|rolling| rolling.max_surge.as_ref()),
+                max_unavailable: rolling.and_then(|rolling| rolling.max_unavailable.as_ref()),
+            },
+        }
+    }
 }
 
 fn desired(view: &View<'_>) -> i64 {
@@ -23,25 +39,23 @@ fn desired(view: &View<'_>) -> i64 {
 
 /// How many nodes may run an old and a new pod at once.
 pub(crate) fn surge(view: &View<'_>) -> usize {
-    let surge = rolling(view)
-        .flatten()
-        .and_then(|rolling| rolling.max_surge.as_ref());
-    usize::try_from(pods::part_of(surge, desired(view), true)).unwrap_or(0)
+    let Strategy::RollingUpdate { max_surge, .. } = Strategy::of(view) else {
+        return 0;
+    };
+    usize::try_from(pods::part_of(max_surge, desired(view), Rounding::Up)).unwrap_or(0)
 }
 
 /// The next pods to replace. All nodes have their pod already, if only an old one.
 pub(crate) fn next(view: &View<'_>) -> Changes {
-    let Some(rolling) = rolling(view) else {
+    let Strategy::RollingUpdate {
+        max_unavailable, ..
+    } = Strategy::of(view)
+    else {
         return Changes::default();
     };
     match surge(view) {
         0 => {
-            let limit = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
-            let limit = if limit.is_some() {
-                pods::part_of(limit, desired(view), true)
-            } else {
-                1
-            };
+            let limit = pods::part_of(max_unavailable, desired(view), Rounding::Up);
             delete_first(view, usize::try_from(limit.max(1)).unwrap_or(1))
         }
         surge => create_first(view, surge),

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
+use kontiki_schema::typed::{self, core_v1, meta_v1};
 use serde_json::{Value, json};
 
 use super::rollout::Goal;
@@ -166,9 +167,13 @@ pub(crate) fn new_set(
 ) -> Value {
     let spec = &deployment.spec;
     let mut template = json!(spec.template);
-    template["metadata"]["labels"][HASH_LABEL] = json!(hash);
+    let mut edited = core_v1::PodTemplateSpec::edit(&mut template).create();
+    let mut metadata = edited.metadata().create();
+    metadata.labels().create().entry(HASH_LABEL).set(hash);
+
     let mut selector = json!(spec.selector);
-    selector["matchLabels"][HASH_LABEL] = json!(hash);
+    let mut edited = meta_v1::LabelSelector::edit(&mut selector).create();
+    edited.match_labels().create().entry(HASH_LABEL).set(hash);
 
     json!({
         "apiVersion": "apps/v1",
@@ -176,7 +181,7 @@ pub(crate) fn new_set(
         "metadata": {
             "name": name,
             "namespace": deployment.namespace(),
-            "labels": template["metadata"]["labels"],
+            "labels": typed::metadata(&template).labels().json(),
             "annotations": annotations,
             "ownerReferences": [object::controller_reference(&Resource::DEPLOYMENT, deployment)],
         },

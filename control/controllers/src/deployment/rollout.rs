@@ -22,8 +22,16 @@ pub(crate) struct Goal {
     pub replicas: i64,
     pub max_surge: i64,
     pub max_unavailable: i64,
-    pub is_recreate: bool,
+    pub strategy: Strategy,
     pub is_paused: bool,
+}
+
+/// How pods of old templates are replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Strategy {
+    RollingUpdate,
+    /// All old pods end before the first new one starts.
+    Recreate,
 }
 
 /// Next sizes of the old sets, oldest first, and of the new set, which may not exist yet (its size
@@ -50,7 +58,7 @@ pub(crate) fn next(goal: &Goal, old: &[Set], new: &Set, has_new: bool) -> Sizes 
     if goal.is_paused || is_scaling {
         return scaled(goal, old, new, has_new);
     }
-    if goal.is_recreate {
+    if goal.strategy == Strategy::Recreate {
         recreated(goal, old, new)
     } else {
         rolled(goal, old, new)
@@ -142,7 +150,7 @@ fn scaled(goal: &Goal, old: &[Set], new: &Set, has_new: bool) -> Sizes {
         ([], true) => sizes.new = goal.replicas,
         ([only], false) => sizes.old[*only] = goal.replicas,
         _ if is_saturated => sizes.old.fill(0),
-        _ if goal.is_recreate => {}
+        _ if goal.strategy == Strategy::Recreate => {}
         _ => distribute(goal, old, new, &mut sizes),
     }
     sizes
@@ -202,7 +210,7 @@ mod tests {
         replicas: 4,
         max_surge: 1,
         max_unavailable: 1,
-        is_recreate: false,
+        strategy: Strategy::RollingUpdate,
         is_paused: false,
     };
 
@@ -242,7 +250,8 @@ mod tests {
             new = set(sizes.new, sizes.new);
             let available: i64 = old.iter().chain([&new]).map(|set| set.available).sum();
             assert!(
-                goal.is_recreate || available >= goal.replicas - goal.max_unavailable,
+                goal.strategy == Strategy::Recreate
+                    || available >= goal.replicas - goal.max_unavailable,
                 "{lines:?}"
             );
         }
@@ -263,7 +272,7 @@ mod tests {
     #[test]
     fn recreate_waits_until_old_pods_are_gone() {
         let goal = Goal {
-            is_recreate: true,
+            strategy: Strategy::Recreate,
             ..GOAL
         };
         assert_eq!(
@@ -285,7 +294,7 @@ mod tests {
     #[test]
     fn a_switch_to_recreate_keeps_the_new_pods() {
         let goal = Goal {
-            is_recreate: true,
+            strategy: Strategy::Recreate,
             ..GOAL
         };
         assert_eq!(next(&goal, &[set(1, 1)], &set(3, 3), true).new, 3);

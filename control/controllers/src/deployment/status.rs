@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, ReplicaSet, ReplicaSetStatus};
+use k8s_openapi::api::apps::v1::{
+    Deployment, DeploymentCondition, ReplicaSetCondition, ReplicaSetStatus,
+};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Failure;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use serde::Serialize;
 
 use super::revisions::Revisions;
 use super::rollout::Goal;
-use crate::conditions::Status;
 use crate::plan::Attempt;
 
 /// The writes with which a rollout begins.
@@ -162,11 +164,11 @@ pub(crate) fn status(
     // As upstream, only a rollout reports the failures of its ReplicaSets.
     if !goal.is_paused && !deployment.is_terminating() {
         match replica_failure(sets) {
-            Some((reason, message)) => conditions.set(
+            Some(failure) => conditions.set(
                 ConditionType::ReplicaFailure,
                 Status::True,
-                &reason,
-                &message,
+                failure.reason.as_deref().unwrap_or_default(),
+                failure.message.as_deref().unwrap_or_default(),
             ),
             None => conditions.remove(ConditionType::ReplicaFailure),
         }
@@ -293,22 +295,14 @@ fn progress(
     None
 }
 
-/// Reason and message of a ReplicaSet that cannot create its pods; the new one's first.
-fn replica_failure(sets: &Revisions) -> Option<(String, String)> {
-    let failure = |set: &ReplicaSet| {
-        let conditions = set.status.as_ref()?.conditions.as_ref()?;
-        let failure = conditions
-            .iter()
-            .find(|condition| condition.type_.as_deref() == Some("ReplicaFailure"))?;
-        Some((
-            failure.reason.clone().unwrap_or_default(),
-            failure.message.clone().unwrap_or_default(),
-        ))
-    };
-    sets.new
-        .iter()
-        .chain(&sets.old)
-        .find_map(|set| failure(set))
+/// The condition of a ReplicaSet that cannot create its pods; the new one's first.
+fn replica_failure(sets: &Revisions) -> Option<&ReplicaSetCondition> {
+    let all = sets.new.iter().chain(&sets.old);
+    let conditions = all.filter_map(|set| set.status.as_ref()?.conditions.as_ref());
+    let wanted = ConditionType::ReplicaFailure.name();
+    conditions
+        .flatten()
+        .find(|condition| condition.type_.as_deref() == Some(wanted))
 }
 
 struct Conditions {

@@ -8,6 +8,7 @@ use k8s_openapi::api::resource::v1::{
 };
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::Index;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object::{self, Object};
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_rules::devices;
@@ -16,7 +17,6 @@ use kontiki_rules::events::EventRecord;
 use super::EVICTION_CONTROLLER;
 use crate::cluster::devices::{NO_EXECUTE, allocated, bound_pods, claims_in_use, pool_of};
 use crate::cluster::{Changed, Cluster};
-use crate::conditions::Status;
 use crate::controller::Controller;
 use crate::plan::{Attempt, Plan};
 use crate::pods;

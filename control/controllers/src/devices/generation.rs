@@ -17,7 +17,7 @@ use serde_json::json;
 
 use crate::cluster::{Changed, Cluster};
 use crate::controller::Controller;
-use crate::plan::{Attempt, OutcomeEvents, Plan, Step};
+use crate::plan::{Attempt, EventText, OutcomeEvents, Plan, Step};
 use crate::pods::names::Suffixes;
 use crate::{limits, pods};
 
@@ -183,7 +183,7 @@ fn create(cluster: &Cluster, pod: &Pod, entry: &PodResourceClaim) -> Step {
             about,
             component: COMPONENT,
             success: None,
-            failure: Some((FAILED, context.into())),
+            failure: Some(EventText::new(FAILED, context)),
         }),
     }
 }

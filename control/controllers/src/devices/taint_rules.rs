@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::DeviceTaintRule;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object::{self, Object};
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_rules::devices;
@@ -23,8 +24,28 @@ use crate::plan::{Attempt, Plan};
 use crate::{limits, pods};
 
 const IN_PROGRESS: &str = "EvictionInProgress";
-const PENDING: &str = "PodsPendingEviction";
-const NOT_STARTED: &str = "NotStarted";
+
+/// The reason of the condition [`IN_PROGRESS`].
+#[derive(Clone, Copy, PartialEq)]
+enum Reason {
+    NotStarted,
+    PodsPendingEviction,
+    Completed,
+    NoEffect,
+    OtherEffect,
+}
+
+impl Reason {
+    fn name(self) -> &'static str {
+        match self {
+            Self::NotStarted => "NotStarted",
+            Self::PodsPendingEviction => "PodsPendingEviction",
+            Self::Completed => "Completed",
+            Self::NoEffect => "NoEffect",
+            Self::OtherEffect => "OtherEffect",
+        }
+    }
+}
 
 /// The keys of this controller are rules.
 #[derive(Debug, Default)]
@@ -108,15 +129,18 @@ impl Controller for TaintRules {
 
         let (reason, message) = describe(cluster, rule, progress.evicted);
         // A new leader has evicted nothing, and keeps what the last one has completed.
-        let is_settled = |it: &Condition| reason == NOT_STARTED && it.status == "False";
+        let is_settled =
+            |it: &Condition| reason == Reason::NotStarted && it.status == Status::False.name();
         if current.is_some_and(|it| it.message == message || is_settled(it)) {
             return plan;
         }
 
         let wanted = Condition {
             type_: IN_PROGRESS.to_owned(),
-            status: if reason == PENDING { "True" } else { "False" }.to_owned(),
-            reason: reason.to_owned(),
+            status: Status::from(reason == Reason::PodsPendingEviction)
+                .name()
+                .to_owned(),
+            reason: reason.name().to_owned(),
             message,
             observed_generation: generation,
             last_transition_time: object::time(now),
@@ -139,19 +163,22 @@ fn concerns(cluster: &Cluster, rule: &DeviceTaintRule, pod: &Pod) -> bool {
 }
 
 /// The condition's reason and message.
-fn describe(cluster: &Cluster, rule: &DeviceTaintRule, evicted: usize) -> (&'static str, String) {
+fn describe(cluster: &Cluster, rule: &DeviceTaintRule, evicted: usize) -> (Reason, String) {
     let (reason, mut message) = match rule.spec.taint.effect.as_str() {
         NO_EXECUTE => match pending(cluster, rule) {
-            (0, _) if evicted == 0 => (NOT_STARTED, String::new()),
-            (0, _) => ("Completed", String::new()),
+            (0, _) if evicted == 0 => (Reason::NotStarted, String::new()),
+            (0, _) => (Reason::Completed, String::new()),
             (pods, namespaces) => {
                 let pods = counted(pods, "pod needs", "pods need");
-                (PENDING, format!("{pods} to be evicted in {namespaces}."))
+                (
+                    Reason::PodsPendingEviction,
+                    format!("{pods} to be evicted in {namespaces}."),
+                )
             }
         },
-        "None" => ("NoEffect", dry_run(cluster, rule)),
+        "None" => (Reason::NoEffect, dry_run(cluster, rule)),
         _ => (
-            "OtherEffect",
+            Reason::OtherEffect,
             "Eviction only happens for the NoExecute effect.".to_owned(),
         ),
     };

@@ -1,4 +1,4 @@
-use kontiki_informers::action::Action;
+use kontiki_informers::action::{Action, Failure};
 use kontiki_informers::cache::WatchEvent;
 use kontiki_informers::resource::Served;
 use kontiki_informers::watched::Watched;
@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::cluster::fixture::{at, stamp};
+use crate::cluster::scales::ScaleRead;
 use crate::simulation::{Simulation, ready};
 
 fn objects(spec: &Value) -> Vec<Value> {
@@ -125,7 +126,11 @@ fn status_with_scale(simulation: &mut Simulation, answer: Result<i32, &str>) -> 
     let plan = Budgets.reconcile(cluster, &key, &Attempt::default(), *now);
 
     for owner in plan.scale_reads {
-        let changed = cluster.record_scale(owner, answer.map_err(str::to_owned), *now);
+        let replicas = answer.map_err(|why| ReadError {
+            path: owner.target().path(),
+            failure: Failure::NoResponse(why.to_owned()),
+        });
+        let changed = cluster.record_scale(ScaleRead { owner, replicas }, *now);
         let mut keys = Vec::new();
         Budgets.affected(cluster, &changed[0], &mut keys);
         assert!(keys.contains(&key));

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{Group, Pending, selector};
 use crate::cluster::Cluster;
-use crate::endpoints::family;
+use crate::endpoints::{Port, family};
 use crate::limits;
 
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
@@ -61,7 +61,10 @@ pub(super) fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group,
 
         for (family, endpoints) in by_family {
             groups
-                .entry((family, ports.clone()))
+                .entry(Group {
+                    family,
+                    ports: ports.clone(),
+                })
                 .or_default()
                 .endpoints
                 .extend(endpoints);
@@ -78,7 +81,9 @@ fn merge_ports(groups: BTreeMap<Group, Pending>) -> BTreeMap<Group, Pending> {
     for (group, pending) in groups {
         let endpoints = json!(pending.endpoints).to_string();
         match by_endpoints.get_mut(&endpoints) {
-            Some((first, _)) if can_merge(first, &group) => first.1.extend(group.1),
+            Some((first, _)) if can_merge(&first.ports, &group.ports) => {
+                first.ports.extend(group.ports)
+            }
             Some(_) => drop(merged.insert(group, pending)),
             None => drop(by_endpoints.insert(endpoints, (group, pending))),
         }
@@ -96,11 +101,11 @@ fn merge_ports(groups: BTreeMap<Group, Pending>) -> BTreeMap<Group, Pending> {
 }
 
 /// The ports of a slice have distinct names.
-fn can_merge((_, ports): &Group, (_, others): &Group) -> bool {
+fn can_merge(ports: &[Port], others: &[Port]) -> bool {
     ports.len() + others.len() <= limits::MERGED_PORTS_MAX
         && ports
             .iter()
-            .all(|(name, ..)| others.iter().all(|(other, ..)| other != name))
+            .all(|port| others.iter().all(|other| other.name != port.name))
 }
 
 pub(super) fn annotations(cluster: &Cluster, service: &Service) -> BTreeMap<String, String> {
@@ -112,12 +117,12 @@ pub(super) fn annotations(cluster: &Cluster, service: &Service) -> BTreeMap<Stri
     annotations
 }
 
-fn port(port: &EndpointPort) -> (Option<String>, i32, String) {
-    (
-        port.name.clone().filter(|name| !name.is_empty()),
-        port.port,
-        port.protocol.clone().unwrap_or_else(|| "TCP".into()),
-    )
+fn port(port: &EndpointPort) -> Port {
+    Port {
+        name: port.name.clone().filter(|name| !name.is_empty()),
+        number: port.port,
+        protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
+    }
 }
 
 fn endpoint(address: &EndpointAddress, is_ready: bool) -> Endpoint {

@@ -21,7 +21,7 @@ use super::status::{
 use super::{all, cache, is_ours, routes};
 use crate::cluster::Cluster;
 use crate::cluster::gateways::{GATEWAY, GROUP};
-use crate::plan::{OutcomeEvents, Plan, Step};
+use crate::plan::{EventText, OutcomeEvents, Plan, Step};
 
 /// The Gateway API allows no more in a status.
 const ADDRESSES_MAX: usize = 16;
@@ -83,7 +83,7 @@ pub(super) fn gateway<'a>(
     );
 
     let about = object::reference(resource, gateway);
-    let failure = Some(("FailedSync", "Cannot serve the Gateway: ".into()));
+    let failure = Some(EventText::new("FailedSync", "Cannot serve the Gateway: "));
     let outcome_events = Some(OutcomeEvents {
         about,
         component: "gateway-controller",

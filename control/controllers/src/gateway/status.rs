@@ -1,12 +1,12 @@
 //! The statuses that the controller writes, and the reasons that the Gateway API defines for them.
 
 use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::api::StoredStatus;
-use crate::conditions::Status;
 
 #[derive(Serialize)]
 pub(super) struct GatewayStatus<'a> {

@@ -1,6 +1,8 @@
 //! Executes plans: the steps of a batch concurrently, and one batch after the other until one
 //! fails.
 
+use std::fmt::Display;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
@@ -21,11 +23,14 @@ use kontiki_informers::resource::{Key, Resource, Target};
 use kontiki_informers::untyped::Untyped;
 use kontiki_informers::volumes;
 use kontiki_rules::events::EventRecord;
-use kontiki_schema::typed::{self, authentication_v1, authorization_v1, autoscaling_v1, core_v1};
+use kontiki_schema::typed::{
+    self, authentication_v1, authorization_v1, autoscaling_v1, certificates_v1, core_v1,
+};
 use kube::Client;
 use serde_json::{Value, json};
 
 use super::{JOB_VERSION, type_check};
+use crate::cluster::scales::{ReadError, ScaleRead};
 use crate::plan::{OutcomeEvents, Plan, Step};
 use crate::{limits, policy_status};
 
@@ -43,7 +48,7 @@ pub(crate) enum Written {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outcome {
     pub written: Vec<Written>,
-    pub scales: Vec<(Vertex, Result<i32, String>)>,
+    pub scales: Vec<ScaleRead>,
     pub failure: Option<Failure>,
 }
 
@@ -111,15 +116,15 @@ impl Executor {
 
         for owner in plan.scale_reads {
             let replicas = self.replicas(&owner).await;
-            outcome.scales.push((owner, replicas));
+            outcome.scales.push(ScaleRead { owner, replicas });
         }
         outcome
     }
 
-    async fn replicas(&self, owner: &Vertex) -> Result<i32, String> {
+    async fn replicas(&self, owner: &Vertex) -> Result<i32, ReadError> {
         let path = format!("{}/scale", owner.target().path());
         let scale = self.request(Method::GET, &path, None, JSON).await;
-        let scale = scale.map_err(|failure| format!("cannot read {path}: {failure}"))?;
+        let scale = scale.map_err(|failure| ReadError { path, failure })?;
 
         let replicas = autoscaling_v1::Scale::of(&scale).spec().replicas();
         Ok(i32::try_from(replicas).unwrap_or(i32::MAX))
@@ -165,26 +170,20 @@ impl Executor {
             success,
             failure,
         } = outcome_events;
-        let (event, warning) = match result {
-            Ok(_) => (
-                success.map(|(reason, text)| (reason, format!("{text}{name}"))),
-                false,
-            ),
+        let (text, ending): (_, &dyn Display) = match result {
+            Ok(_) => (success, &name),
             // A stale cache is nothing that the user could act on.
-            Err(failure) if failure.is_stale_cache() => (None, false),
-            Err(error) => (
-                failure.map(|(reason, text)| (reason, format!("{text}{error}"))),
-                true,
-            ),
+            Err(error) if error.is_stale_cache() => return,
+            Err(error) => (failure, error),
         };
 
-        if let Some((reason, message)) = event {
+        if let Some(text) = text {
             self.events.record(EventRecord {
                 about,
                 component,
-                warning,
-                reason,
-                message,
+                warning: result.is_err(),
+                reason: text.reason,
+                message: format!("{}{ending}", text.message_prefix),
             });
         }
     }
@@ -282,9 +281,10 @@ impl Executor {
                 uid,
                 mut patch,
             } => {
-                patch["data"]["token"] = STANDARD
-                    .encode(self.token(&account, &target, &uid).await?)
-                    .into();
+                let token = STANDARD.encode(self.token(&account, &target, &uid).await?);
+                let mut secret = core_v1::Secret::edit(&mut patch);
+                secret.data().create().entry("token").set(token);
+
                 let response = self
                     .write(Method::PATCH, &target.path(), Some(&patch), MERGE_PATCH)
                     .await?;
@@ -319,7 +319,12 @@ impl Executor {
         let mut object = self
             .request(Method::GET, &target.path(), None, JSON)
             .await?;
-        object["metadata"]["uid"] = planned["metadata"]["uid"].clone();
+        let uid = typed::metadata(planned).uid();
+        core_v1::Namespace::edit(&mut object)
+            .metadata()
+            .create()
+            .uid()
+            .set(uid);
         object["spec"] = planned["spec"].clone();
 
         let response = self
@@ -365,8 +370,10 @@ impl Executor {
             reason: "Invalid".into(),
             message,
         };
-        patch["status"]["certificate"] =
-            STANDARD.encode(signer.sign(order).map_err(refused)?).into();
+        let certificate = STANDARD.encode(signer.sign(order).map_err(refused)?);
+
+        let mut request = certificates_v1::CertificateSigningRequest::edit(&mut patch);
+        request.status().create().certificate().set(certificate);
         Ok(patch)
     }
 
@@ -666,7 +673,8 @@ mod tests {
         };
 
         let outcome = Executor::new(client, events, None).run(plan).await;
-        assert_eq!(outcome.scales, [(owner, Ok(4))]);
+        let replicas = Ok(4);
+        assert_eq!(outcome.scales, [ScaleRead { owner, replicas }]);
     }
 
     #[tokio::test]

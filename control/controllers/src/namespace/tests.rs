@@ -1,3 +1,4 @@
+use kontiki_informers::action::Failure;
 use kontiki_informers::cache::Change;
 use kontiki_informers::cache::WatchEvent;
 use kontiki_informers::resource::Served;

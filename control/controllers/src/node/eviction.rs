@@ -11,6 +11,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, Taint, Toleration};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::Index;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_informers::{object, volumes};
@@ -23,7 +24,6 @@ use super::removal::{fenced_at, is_out_of_service, removal_at};
 use super::{COMPONENT, OUT_OF_SERVICE, failed_at};
 use crate::cluster::nodes::{evicts, is_failure, is_ready, is_unknown, ready_status, taints_of};
 use crate::cluster::{Changed, Cluster};
-use crate::conditions::Status;
 use crate::controller::Controller;
 use crate::plan::{Attempt, Plan, Step};
 use crate::{ControllersConfig, pod_gc, pods};
@@ -248,7 +248,7 @@ fn mark_not_ready(pod: &Pod, now: Timestamp) -> Plan {
         message,
         now,
     ));
-    plan.then([event(pod, true, reason, message.into())]);
+    plan.then([warning(pod, reason, message.into())]);
     plan
 }
 
@@ -264,12 +264,13 @@ pub(super) fn is_marked(pod: &Pod) -> bool {
 }
 
 fn evict(cluster: &Cluster, pod: &Pod, node: &Node, now: Timestamp) -> Plan {
-    let mut plan = Plan::one(event(
-        pod,
-        false,
-        "TaintManagerEviction",
-        format!("Marking for deletion Pod {}", pod.key()),
-    ));
+    let mut plan = Plan::one(EventRecord {
+        about: object::reference(&Resource::POD, pod),
+        component: "taint-eviction-controller",
+        warning: false,
+        reason: "TaintManagerEviction",
+        message: format!("Marking for deletion Pod {}", pod.key()),
+    });
     if pods::true_condition(pod, DISRUPTION_TARGET).is_none() {
         plan.then([mark(pod, now)]);
     }
@@ -282,21 +283,16 @@ fn evict(cluster: &Cluster, pod: &Pod, node: &Node, now: Timestamp) -> Plan {
              {OUT_OF_SERVICE}",
             node.name()
         );
-        plan.then([event(pod, true, "NotFenced", message)]);
+        plan.then([warning(pod, "NotFenced", message)]);
     }
     plan
 }
 
-fn event(pod: &Pod, warning: bool, reason: &'static str, message: String) -> Step {
-    let component = if reason == "TaintManagerEviction" {
-        "taint-eviction-controller"
-    } else {
-        COMPONENT
-    };
+fn warning(pod: &Pod, reason: &'static str, message: String) -> Step {
     EventRecord {
         about: object::reference(&Resource::POD, pod),
-        component,
-        warning,
+        component: COMPONENT,
+        warning: true,
         reason,
         message,
     }

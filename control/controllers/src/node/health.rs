@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
@@ -13,7 +14,6 @@ use crate::cluster::nodes::{
     Effect, condition_status, is_failure, is_unknown, ready_status, taints_of,
 };
 use crate::cluster::{Changed, Cluster};
-use crate::conditions::Status;
 use crate::controller::Controller;
 use crate::limits;
 use crate::plan::{Attempt, Plan, Step};

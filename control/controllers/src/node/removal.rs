@@ -11,7 +11,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Toleration};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::object::Object;
-use kontiki_informers::resource::Key;
+use kontiki_informers::resource::{Key, Resource};
 use kontiki_informers::volumes;
 use kontiki_rules::annotations::ENDS_PODS;
 use kontiki_rules::fencing;
@@ -45,7 +45,10 @@ pub(super) fn removal_at(
         .iter()
         .find(|taint| taint.key == UNREACHABLE && evicts(taint))?;
 
-    let is_stateful = pod.owners().iter().any(|owner| owner.kind == "StatefulSet");
+    let is_stateful = pod
+        .owners()
+        .iter()
+        .any(|owner| owner.kind == Resource::STATEFUL_SET.kind);
     let due = if is_stateful || has_remote_device(cluster, pod) {
         fenced_at(cluster, pod, node)?
     } else {

@@ -7,18 +7,40 @@ use kontiki_informers::action::Action;
 use kontiki_informers::cache::Index;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Target};
+use kontiki_informers::volumes::ClaimPhase;
 use kontiki_informers::{object, volumes};
 use kontiki_rules::events::EventRecord;
 use kontiki_rules::quantity::Quantity;
+use kontiki_schema::typed::core_v1;
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{CLAIM, VOLUME, claim_event, provision};
+use super::{CLAIM, VOLUME, claim_event, claim_warning, provision};
 use crate::cluster::Cluster;
 use crate::plan::{Plan, Step};
 use crate::pods;
 
 /// A resizer's note of a volume's size, until a node has grown its file system.
 const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
+
+/// What this controller writes of a claim's status. In a merge patch, `None` removes a field.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Status<'a> {
+    phase: ClaimPhase,
+    access_modes: Option<&'a Vec<String>>,
+    /// `None` leaves these fields as they are.
+    #[serde(flatten)]
+    modifiable: Option<Modifiable<'a>>,
+}
+
+/// What may differ between a bound claim and its volume while that is expanded or modified.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Modifiable<'a> {
+    capacity: Value,
+    current_volume_attributes_class_name: Option<&'a String>,
+}
 
 pub(crate) fn sync(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
     let is_completed = claim.annotation(volumes::BIND_COMPLETED).is_some();
@@ -70,19 +92,14 @@ fn unbound(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
         return pending(claim, Some(waiting(cluster, claim)));
     }
     if volumes::wanted_class(claim).is_some_and(|class| !class.is_empty()) {
-        return status(claim, "Pending", None)
+        return status(claim, ClaimPhase::Pending, None)
             .map_or_else(|| provision::plan(cluster, claim, class), Plan::one);
     }
 
     let message = "no persistent volumes available for this claim and no storage class is set";
     pending(
         claim,
-        Some(claim_event(
-            claim,
-            false,
-            "FailedBinding",
-            message.to_owned(),
-        )),
+        Some(claim_event(claim, "FailedBinding", message.to_owned())),
     )
 }
 
@@ -105,7 +122,7 @@ fn waiting(cluster: &Cluster, claim: &PersistentVolumeClaim) -> EventRecord {
             format!("waiting for pods {} to be scheduled", names.join(",")),
         ),
     };
-    claim_event(claim, false, reason, message)
+    claim_event(claim, reason, message)
 }
 
 /// A claim that names its volume.
@@ -118,19 +135,13 @@ fn requested(cluster: &Cluster, claim: &PersistentVolumeClaim, name: &str) -> Pl
     }
     if volumes::claimant(volume).is_some() {
         let message = format!("volume {name:?} already bound to a different claim.");
-        return pending(
-            claim,
-            Some(claim_event(claim, true, "FailedBinding", message)),
-        );
+        return pending(claim, Some(claim_warning(claim, "FailedBinding", message)));
     }
 
     match volumes::mismatch(volume, claim) {
         Some(why) => {
             let message = format!("Cannot bind to requested volume {name:?}: {why}");
-            pending(
-                claim,
-                Some(claim_event(claim, true, "VolumeMismatch", message)),
-            )
+            pending(claim, Some(claim_warning(claim, "VolumeMismatch", message)))
         }
         None => bind(volume, claim),
     }
@@ -172,20 +183,31 @@ fn bind(volume: &Arc<PersistentVolume>, claim: &PersistentVolumeClaim) -> Plan {
     let mut plan = Plan::nothing();
     plan.then(volumes::reserve(volume, claim).map(Step::from));
 
-    let mut annotations = json!({});
-    let mut change = json!({});
-    if volumes::volume_name(claim) != Some(volume.name()) {
-        change["spec"] = json!({"volumeName": volume.name()});
-        annotations[volumes::BOUND_BY_CONTROLLER] = "yes".into();
-    }
     if claim.annotation(volumes::BIND_COMPLETED).is_none() {
-        annotations[volumes::BIND_COMPLETED] = "yes".into();
-        change["metadata"] = json!({"annotations": annotations});
-        plan.then([patch(claim, None, change).into()]);
+        plan.then([patch(claim, None, completion(volume, claim)).into()]);
     } else {
-        plan.then(status(claim, "Bound", Some(volume)));
+        plan.then(status(claim, ClaimPhase::Bound, Some(volume)));
     }
     plan
+}
+
+/// The merge patch that marks the claim as bound, and names the volume unless the user has.
+fn completion(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Value {
+    let is_named = volumes::volume_name(claim) == Some(volume.name());
+
+    let mut change = json!({});
+    let mut edited = core_v1::PersistentVolumeClaim::edit(&mut change);
+    if !is_named {
+        edited.spec().create().volume_name().set(volume.name());
+    }
+
+    let mut metadata = edited.metadata().create();
+    let mut annotations = metadata.annotations().create();
+    if !is_named {
+        annotations.entry(volumes::BOUND_BY_CONTROLLER).set("yes");
+    }
+    annotations.entry(volumes::BIND_COMPLETED).set("yes");
+    change
 }
 
 fn patch(
@@ -200,42 +222,45 @@ fn patch(
 /// its volume.
 fn status(
     claim: &PersistentVolumeClaim,
-    phase: &str,
+    phase: ClaimPhase,
     volume: Option<&PersistentVolume>,
 ) -> Option<Step> {
-    let old = json!(claim.status);
     let spec = volume.and_then(|volume| volume.spec.as_ref());
-    let mut wanted =
-        json!({"phase": phase, "accessModes": spec.and_then(|spec| spec.access_modes.as_ref())});
-    // Those of a bound claim may differ while its volume is being expanded or modified.
-    if volume.is_none() || old["phase"] != phase {
-        wanted["capacity"] = json!(spec.and_then(|spec| spec.capacity.as_ref()));
-        wanted["currentVolumeAttributesClassName"] =
-            json!(spec.and_then(|spec| spec.volume_attributes_class_name.as_ref()));
+    let stays_bound = volume.is_some() && ClaimPhase::of(claim) == Some(phase);
+    let wanted = Status {
+        phase,
+        access_modes: spec.and_then(|spec| spec.access_modes.as_ref()),
+        modifiable: (!stays_bound).then(|| Modifiable {
+            capacity: volume.map(shown_capacity).unwrap_or_default(),
+            current_volume_attributes_class_name: spec
+                .and_then(|spec| spec.volume_attributes_class_name.as_ref()),
+        }),
+    };
 
-        // The node grows the file system only if the claim shows less than the volume.
-        let before = volume.and_then(|volume| volume.annotation(PRE_RESIZE_CAPACITY));
-        if let Some(size) = before.filter(|size| Quantity::parse(size).is_ok()) {
-            wanted["capacity"] = json!({"storage": size});
-        }
-    }
-
-    let change = object::status_patch(&old, wanted)?;
+    let change = object::status_patch(&json!(claim.status), json!(wanted))?;
     Some(patch(claim, Some("status"), json!({"status": change})).into())
+}
+
+/// The node grows the file system only if the claim shows less than the volume.
+fn shown_capacity(volume: &PersistentVolume) -> Value {
+    match volume.annotation(PRE_RESIZE_CAPACITY) {
+        Some(size) if Quantity::parse(size).is_ok() => json!({"storage": size}),
+        _ => json!(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref())),
+    }
 }
 
 /// The event follows the change of the status, or it would be recorded twice.
 fn pending(claim: &PersistentVolumeClaim, event: Option<EventRecord>) -> Plan {
     let mut plan = Plan::nothing();
-    plan.then(status(claim, "Pending", None).or(event.map(Step::from)));
+    plan.then(status(claim, ClaimPhase::Pending, None).or(event.map(Step::from)));
     plan
 }
 
 fn lost(claim: &PersistentVolumeClaim, reason: &'static str, message: &str) -> Plan {
     let mut plan = Plan::nothing();
-    if let Some(status) = status(claim, "Lost", None) {
+    if let Some(status) = status(claim, ClaimPhase::Lost, None) {
         plan.then([status]);
-        plan.then([claim_event(claim, true, reason, message.to_owned()).into()]);
+        plan.then([claim_warning(claim, reason, message.to_owned()).into()]);
     }
     plan
 }

@@ -12,7 +12,7 @@ use kontiki_rules::local_volumes::{
 use serde_json::{Value, json};
 
 use super::VOLUME;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, nodes};
 use crate::limits::VOLUME_MOVE_LEASE;
 use crate::plan::{Plan, Step};
 
@@ -42,9 +42,7 @@ pub(super) fn removal_of_left_copies(cluster: &Cluster, volume: &PersistentVolum
 
     let is_up = |copy: &Move| {
         let node = cluster.nodes.get(&Key::cluster(&copy.node));
-        let conditions = node.and_then(|node| node.status.as_ref()?.conditions.as_ref());
-        let mut conditions = conditions.into_iter().flatten();
-        conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+        node.is_some_and(|node| nodes::is_ready(node))
     };
     let copies = left_copies(volume).into_iter().filter(is_up);
     let remove = |Move { node, directory }| Action::RemoveDirectory {

@@ -9,16 +9,17 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_informers::action::Action;
 use kontiki_informers::object::Object;
-use kontiki_informers::resource::Key;
+use kontiki_informers::resource::{Key, Resource};
 use kontiki_informers::{object, volumes};
 use kontiki_rules::annotations::ENFORCE_SIZE;
 use kontiki_rules::local_volumes::{HOSTNAME, KEEP_DELETED, forbids_keeping};
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
-use super::volume::DELETION_FINALIZER;
-use super::{CLAIM, COMPONENT, VOLUME, claim_event};
+use super::volume::{DELETION_FINALIZER, ReclaimPolicy};
+use super::{CLAIM, COMPONENT, VOLUME, claim_event, claim_warning};
 use crate::cluster::Cluster;
-use crate::plan::{OutcomeEvents, Plan, Step};
+use crate::plan::{EventText, OutcomeEvents, Plan, Step};
 
 /// Why a claim gets no local volume.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +43,7 @@ pub(crate) fn plan(
     claim: &PersistentVolumeClaim,
     class: Option<&Arc<StorageClass>>,
 ) -> Plan {
-    let failed = |why: String| Plan::one(claim_event(claim, true, "ProvisioningFailed", why));
+    let failed = |why: String| Plan::one(claim_warning(claim, "ProvisioningFailed", why));
     let Some(class) = class else {
         let name = volumes::wanted_class(claim).unwrap_or_default();
         return failed(format!("storageclass.storage.k8s.io {name:?} not found"));
@@ -78,7 +79,7 @@ fn external(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
          system administrator. If volume creation is delayed, please verify that the provisioner is running and \
          correctly registered."
     );
-    Plan::one(claim_event(claim, false, "ExternalProvisioning", message))
+    Plan::one(claim_event(claim, "ExternalProvisioning", message))
 }
 
 fn note(claim: &PersistentVolumeClaim, provisioner: &str) -> Option<Step> {
@@ -112,7 +113,7 @@ fn local(
     let Some(node) = cluster.nodes.get(&Key::cluster(selected)) else {
         // Without the annotation, the scheduler selects another node.
         let message = format!("Failed to get target node: node {selected:?} not found");
-        let mut plan = Plan::one(claim_event(claim, true, "ProvisioningFailed", message));
+        let mut plan = Plan::one(claim_warning(claim, "ProvisioningFailed", message));
         plan.then([annotate(claim, &json!({volumes::SELECTED_NODE: null}))]);
         return Ok(plan);
     };
@@ -134,7 +135,7 @@ fn local(
         let message = format!(
             "{mode}: the volume is a directory on node {selected}, so all its pods run there"
         );
-        plan.then([claim_event(claim, false, "SharedOnOneNode", message).into()]);
+        plan.then([claim_event(claim, "SharedOnOneNode", message).into()]);
     }
     Ok(plan)
 }
@@ -150,7 +151,7 @@ fn create(
     // Named after the claim, so that a retry cannot make a second volume.
     let name = format!("pvc-{}", claim.uid());
     let policy = class.reclaim_policy.as_deref().unwrap_or("Delete");
-    let finalizers: &[&str] = if policy == "Delete" {
+    let finalizers: &[&str] = if ReclaimPolicy::parse(policy) == ReclaimPolicy::Delete {
         &[DELETION_FINALIZER]
     } else {
         &[]
@@ -182,13 +183,23 @@ fn create(
             "volumeMode": "Filesystem",
         },
     });
+
+    let mut edited = core_v1::PersistentVolume::edit(&mut object);
     if let Some(choice) = class.annotation(ENFORCE_SIZE) {
-        object["metadata"]["annotations"][ENFORCE_SIZE] = choice.into();
+        edited
+            .metadata()
+            .annotations()
+            .entry(ENFORCE_SIZE)
+            .set(choice);
     }
     // The class may be deleted first, and an ephemeral volume is meant to end with its pod.
-    let is_ephemeral = claim.controller().is_some_and(|owner| owner.kind == "Pod");
+    let is_ephemeral = claim.controlled_by(&Resource::POD).is_some();
     if forbids_keeping(&class.metadata) || is_ephemeral {
-        object["metadata"]["annotations"][KEEP_DELETED] = "false".into();
+        edited
+            .metadata()
+            .annotations()
+            .entry(KEEP_DELETED)
+            .set("false");
     }
 
     let failure = format!(
@@ -198,8 +209,11 @@ fn create(
     let outcome_events = OutcomeEvents {
         about: object::reference(&CLAIM, claim),
         component: COMPONENT,
-        success: Some(("ProvisioningSucceeded", "Successfully provisioned volume ")),
-        failure: Some(("ProvisioningFailed", failure.into())),
+        success: Some(EventText::new(
+            "ProvisioningSucceeded",
+            "Successfully provisioned volume ",
+        )),
+        failure: Some(EventText::new("ProvisioningFailed", failure)),
     };
     let action = Action::Create {
         resource: VOLUME,

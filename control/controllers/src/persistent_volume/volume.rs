@@ -5,44 +5,37 @@ use kontiki_informers::action::{Action, Failure};
 use kontiki_informers::cache::Index;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Target};
+use kontiki_informers::volumes::VolumePhase;
 use kontiki_informers::{object, volumes};
 use kontiki_rules::annotations::VOLUME_USED;
 use kontiki_rules::local_volumes::node_of;
 use kontiki_rules::volumes::has_run;
 use serde_json::{Value, json};
 
-use super::{CLAIM, VOLUME, claim_event, local, volume_event};
+use super::{CLAIM, VOLUME, claim_event, claim_warning, local, volume_event};
 use crate::cluster::Cluster;
-use crate::plan::{Attempt, OutcomeEvents, Plan, Step};
+use crate::plan::{Attempt, EventText, OutcomeEvents, Plan, Step};
 
 /// Keeps a volume until its data is deleted.
 pub(crate) const DELETION_FINALIZER: &str = "kubernetes.io/pv-controller";
 
-#[derive(Clone, Copy)]
-enum Phase {
-    Available,
-    Bound,
-    Released,
-    Failed,
-}
-
-impl Phase {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Available => "Available",
-            Self::Bound => "Bound",
-            Self::Released => "Released",
-            Self::Failed => "Failed",
-        }
-    }
-}
-
 /// What happens to a volume when its claim is gone.
 #[derive(Clone, Copy, PartialEq)]
-enum ReclaimPolicy {
+pub(super) enum ReclaimPolicy {
     Retain,
     Delete,
     Recycle,
+}
+
+impl ReclaimPolicy {
+    /// An unknown policy keeps the data.
+    pub(super) fn parse(text: &str) -> Self {
+        match text {
+            "Delete" => Self::Delete,
+            "Recycle" => Self::Recycle,
+            _ => Self::Retain,
+        }
+    }
 }
 
 pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Plan {
@@ -62,7 +55,10 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
     let key = match volumes::claimant(volume) {
         Some(key) if !claim_uid.is_empty() => key,
         // A reference without a uid only reserves the volume.
-        _ => return set_phase(volume, Phase::Available, "").map_or_else(Plan::nothing, Plan::one),
+        _ => {
+            return set_phase(volume, VolumePhase::Available, "")
+                .map_or_else(Plan::nothing, Plan::one);
+        }
     };
     let Some(claim) = cluster
         .claims
@@ -82,7 +78,7 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
 
     match volumes::volume_name(claim) {
         Some(name) if name == volume.name() => {
-            let step = set_phase(volume, Phase::Bound, "")
+            let step = set_phase(volume, VolumePhase::Bound, "")
                 .or_else(|| local::finish_restoration(volume))
                 .or_else(|| note_use(cluster, volume, key));
             step.map_or_else(|| expand(volume, claim), Plan::one)
@@ -113,7 +109,7 @@ fn expand(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
     let message = "The node finishes the expansion while a pod uses the claim".to_owned();
 
     let mut plan = Plan::one(patch(volume, None, change));
-    plan.then([claim_event(claim, false, "FileSystemResizeRequired", message).into()]);
+    plan.then([claim_event(claim, "FileSystemResizeRequired", message).into()]);
     plan
 }
 
@@ -144,16 +140,11 @@ fn policy(volume: &PersistentVolume) -> ReclaimPolicy {
         .spec
         .as_ref()
         .and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
-    match policy {
-        Some("Delete") => ReclaimPolicy::Delete,
-        Some("Recycle") => ReclaimPolicy::Recycle,
-        _ => ReclaimPolicy::Retain,
-    }
+    policy.map_or(ReclaimPolicy::Retain, ReclaimPolicy::parse)
 }
 
-fn is_in(volume: &PersistentVolume, phase: Phase) -> bool {
-    let status = volume.status.as_ref();
-    status.and_then(|status| status.phase.as_deref()) == Some(phase.name())
+fn is_in(volume: &PersistentVolume, phase: VolumePhase) -> bool {
+    VolumePhase::of(volume) == Some(phase)
 }
 
 fn is_local(volume: &PersistentVolume) -> bool {
@@ -164,9 +155,9 @@ fn patch(volume: &PersistentVolume, subresource: Option<&'static str>, change: V
     object::patch(&VOLUME, volume, subresource, change).into()
 }
 
-fn set_phase(volume: &PersistentVolume, wanted: Phase, message: &str) -> Option<Step> {
+fn set_phase(volume: &PersistentVolume, wanted: VolumePhase, message: &str) -> Option<Step> {
     let message = (!message.is_empty()).then_some(message);
-    let status = json!({"status": {"phase": wanted.name(), "message": message}});
+    let status = json!({"status": {"phase": wanted, "message": message}});
     (!is_in(volume, wanted)).then(|| patch(volume, Some("status"), status))
 }
 
@@ -207,7 +198,7 @@ fn report_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan
         "Cannot bind PersistentVolume {volume_name:?} to requested PersistentVolumeClaim due to incompatible volumeMode."
     );
     let mut plan = Plan::one(volume_event(volume, "VolumeMismatch", about_volume));
-    plan.then([claim_event(claim, true, "VolumeMismatch", about_claim).into()]);
+    plan.then([claim_warning(claim, "VolumeMismatch", about_claim).into()]);
     plan
 }
 
@@ -218,10 +209,10 @@ fn release(
     attempt: &Attempt,
     condition: Option<Action>,
 ) -> Plan {
-    if !is_in(volume, Phase::Released) && !is_in(volume, Phase::Failed) {
+    if !is_in(volume, VolumePhase::Released) && !is_in(volume, VolumePhase::Failed) {
         let mut plan = Plan::nothing();
         plan.then(condition.map(Step::from));
-        plan.then(set_phase(volume, Phase::Released, ""));
+        plan.then(set_phase(volume, VolumePhase::Released, ""));
         return plan;
     }
 
@@ -251,7 +242,7 @@ fn release(
 
 fn fail(volume: &PersistentVolume, reason: &'static str, message: String) -> Plan {
     let mut plan = Plan::nothing();
-    if let Some(status) = set_phase(volume, Phase::Failed, &message) {
+    if let Some(status) = set_phase(volume, VolumePhase::Failed, &message) {
         plan.then([status]);
         plan.then([volume_event(volume, reason, message).into()]);
     }
@@ -262,7 +253,7 @@ fn fail(volume: &PersistentVolume, reason: &'static str, message: String) -> Pla
 fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Plan {
     let mut plan = Plan::nothing();
     if let Some(Failure::Rejected { message, .. } | Failure::NoResponse(message)) = &attempt.last {
-        plan.then(set_phase(volume, Phase::Failed, message));
+        plan.then(set_phase(volume, VolumePhase::Failed, message));
         // Once the status shows the failure, there is nothing to write and the deletion is retried.
         if !plan.batches.is_empty() {
             return plan;
@@ -284,7 +275,7 @@ fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Pl
             about: object::reference(&VOLUME, volume),
             component: super::COMPONENT,
             success: None,
-            failure: Some(("VolumeFailedDelete", "".into())),
+            failure: Some(EventText::new("VolumeFailedDelete", "")),
         };
         plan.then([Step {
             action,

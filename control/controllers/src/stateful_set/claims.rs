@@ -13,8 +13,56 @@ use kontiki_informers::resource::{Key, Resource};
 use serde_json::json;
 
 use super::{COMPONENT, KIND, View, identity};
-use crate::plan::{OutcomeEvents, Step};
+use crate::plan::{EventText, OutcomeEvents, Step};
 use crate::pods;
+
+/// Whether a pod's ordinal is within the range of its set.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Standing {
+    Wanted,
+    Surplus,
+}
+
+/// `spec.persistentVolumeClaimRetentionPolicy`.
+#[derive(Clone, Copy)]
+struct Retention {
+    when_deleted: Policy,
+    when_scaled: Policy,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Policy {
+    Retain,
+    Delete,
+}
+
+/// What a claim is deleted with.
+#[derive(PartialEq)]
+enum Owner {
+    Set,
+    Pod,
+}
+
+impl Retention {
+    fn of(set: &StatefulSet) -> Self {
+        let given = set.spec.persistent_volume_claim_retention_policy.as_ref();
+        let parse = |text: Option<&str>| match text {
+            Some("Delete") => Policy::Delete,
+            _ => Policy::Retain,
+        };
+        Self {
+            when_deleted: parse(given.and_then(|given| given.when_deleted.as_deref())),
+            when_scaled: parse(given.and_then(|given| given.when_scaled.as_deref())),
+        }
+    }
+
+    fn owner(self, standing: Standing) -> Option<Owner> {
+        if standing == Standing::Surplus && self.when_scaled == Policy::Delete {
+            return Some(Owner::Pod);
+        }
+        (self.when_deleted == Policy::Delete).then_some(Owner::Set)
+    }
+}
 
 pub(crate) fn name(set: &StatefulSet, template: &str, ordinal: i64) -> String {
     format!("{template}-{}-{ordinal}", set.name())
@@ -72,7 +120,9 @@ fn create(set: &StatefulSet, template: &PersistentVolumeClaim, name: String, ord
     let mut labels = template.metadata.labels.clone().unwrap_or_default();
     labels.extend(set.spec.selector.match_labels.clone().unwrap_or_default());
     let mut owners = template.owners().to_vec();
-    if is_owned_by_set(set, true) && template.controller().is_none() {
+    if Retention::of(set).owner(Standing::Wanted) == Some(Owner::Set)
+        && template.controller().is_none()
+    {
         owners.push(object::controller_reference(&KIND, set));
     }
 
@@ -99,7 +149,7 @@ fn create(set: &StatefulSet, template: &PersistentVolumeClaim, name: String, ord
         about: object::reference(&KIND, set),
         component: COMPONENT,
         success: None,
-        failure: Some(("FailedCreate", failure.into())),
+        failure: Some(EventText::new("FailedCreate", failure)),
     };
     Step {
         action,
@@ -107,27 +157,9 @@ fn create(set: &StatefulSet, template: &PersistentVolumeClaim, name: String, ord
     }
 }
 
-/// Whether the retention policy is `Delete`: that of `whenScaled`, or else of `whenDeleted`.
-fn is_deleted(set: &StatefulSet, when_scaled: bool) -> bool {
-    let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
-    let policy = policy.and_then(|p| {
-        if when_scaled {
-            p.when_scaled.as_deref()
-        } else {
-            p.when_deleted.as_deref()
-        }
-    });
-    policy == Some("Delete")
-}
-
-/// Whether the set owns the claims of pods within or outside its range.
-fn is_owned_by_set(set: &StatefulSet, is_wanted: bool) -> bool {
-    is_deleted(set, false) && (is_wanted || !is_deleted(set, true))
-}
-
 /// Gives the pod's claims the owners that the retention policy asks for.
 #[must_use]
-pub(crate) fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, is_wanted: bool) -> Vec<Step> {
+pub(crate) fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, standing: Standing) -> Vec<Step> {
     let set = view.set;
     let is_ours = |owner: &&OwnerReference| owner.uid == set.uid() || owner.uid == pod.uid();
     let mut steps = Vec::new();
@@ -143,12 +175,12 @@ pub(crate) fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, is_wanted: bool) 
             .filter(|o| !is_ours(o))
             .cloned()
             .collect();
-        if owners.iter().any(|owner| owner.controller == Some(true)) {
-            // Somebody else manages this claim.
-        } else if is_owned_by_set(set, is_wanted) {
-            owners.push(object::controller_reference(&KIND, set));
-        } else if !is_wanted && is_deleted(set, true) {
-            owners.push(object::controller_reference(&Resource::POD, pod));
+        let has_other_controller = owners.iter().any(|owner| owner.controller == Some(true));
+        match Retention::of(set).owner(standing) {
+            _ if has_other_controller => {}
+            Some(Owner::Set) => owners.push(object::controller_reference(&KIND, set)),
+            Some(Owner::Pod) => owners.push(object::controller_reference(&Resource::POD, pod)),
+            None => {}
         }
 
         if owners != claim.owners() {
@@ -179,11 +211,11 @@ pub(crate) fn are_stale(view: &View<'_>, ordinal: i64) -> bool {
         ))
     });
 
-    is_deleted(set, true)
+    Retention::of(set).when_scaled == Policy::Delete
         && claims.any(|claim| {
             claim
                 .owners()
                 .iter()
-                .any(|owner| owner.kind == "Pod" && owner.name == pod)
+                .any(|owner| owner.kind == Resource::POD.kind && owner.name == pod)
         })
 }

@@ -14,18 +14,52 @@ use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_rules::events::EventRecord;
 
+use super::claims::Standing;
 use super::{COMPONENT, KIND, View, claims, identity};
-use crate::plan::{OutcomeEvents, Step};
-use crate::pods::Phase;
+use crate::plan::{EventText, OutcomeEvents, Step};
+use crate::pods::{Phase, Rounding};
 use crate::{limits, pods};
 
 /// An ordinal, and its pod if there is one.
 type Slot<'a> = (i64, Option<&'a Arc<Pod>>);
 
+/// `spec.podManagementPolicy`.
+#[derive(Clone, Copy, PartialEq)]
+enum Management {
+    /// A pod waits until its predecessors are available.
+    OrderedReady,
+    Parallel,
+}
+
+/// The batches that create or replace pods.
+struct Filling {
+    batches: Vec<Vec<Step>>,
+    /// Whether later ordinals, scaling down and updates may follow.
+    is_settled: bool,
+}
+
+impl Management {
+    fn of(view: &View<'_>) -> Self {
+        match view.set.spec.pod_management_policy.as_deref() {
+            Some("Parallel") => Self::Parallel,
+            _ => Self::OrderedReady,
+        }
+    }
+}
+
+impl Filling {
+    fn unsettled(batches: Vec<Vec<Step>>) -> Self {
+        Self {
+            batches,
+            is_settled: false,
+        }
+    }
+}
+
 /// Batches of steps.
 pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
     let set = view.set;
-    let is_ordered = set.spec.pod_management_policy.as_deref() != Some("Parallel");
+    let management = Management::of(view);
     let start = identity::start(set);
     let end = start + i64::from(set.spec.replicas.unwrap_or(1));
 
@@ -59,25 +93,27 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
     let release_claims = || {
         let steps = surplus
             .iter()
-            .flat_map(|(ordinal, pod)| claims::retain(view, pod, *ordinal, false));
+            .flat_map(|(ordinal, pod)| claims::retain(view, pod, *ordinal, Standing::Surplus));
         steps.collect()
     };
 
     let mut batches = Vec::new();
-    if !is_ordered {
+    if management == Management::Parallel {
         // Surplus pods may hold the quota that the missing ones need.
         batches.push(release_claims());
         let deletions = surplus.iter().filter(|(_, pod)| !pod.is_terminating());
         batches.extend(concurrently(deletions.map(|(_, pod)| delete(view, pod))));
     }
 
-    let (filling, may_go_on) = fill_all(view, &slots, is_ordered);
-    batches.extend(filling);
-    if !may_go_on {
+    let filling = fill_all(view, &slots, management);
+    batches.extend(filling.batches);
+    if !filling.is_settled {
         return batches;
     }
 
-    if is_ordered && let Some((_, last)) = surplus.first() {
+    if management == Management::OrderedReady
+        && let Some((_, last)) = surplus.first()
+    {
         batches.push(release_claims());
         let first_unavailable = surplus
             .iter()
@@ -93,20 +129,23 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
     }
 
     batches.extend(
-        outdated(view, &slots, is_ordered)
+        outdated(view, &slots, management)
             .into_iter()
             .flat_map(|pod| delete(view, pod)),
     );
     batches
 }
 
-/// Creates or replaces pods. Returns whether scaling down and updates may follow.
-fn fill_all(view: &View<'_>, slots: &[Slot<'_>], is_ordered: bool) -> (Vec<Vec<Step>>, bool) {
+/// Creates or replaces pods.
+fn fill_all(view: &View<'_>, slots: &[Slot<'_>], management: Management) -> Filling {
     let mut sequences = Vec::new();
     let mut size = 0;
     let mut may_go_on = true;
     for slot in slots {
-        let (mut batches, is_settled) = fill(view, *slot, is_ordered);
+        let Filling {
+            mut batches,
+            is_settled,
+        } = fill(view, *slot, management);
         size += batches.iter().flatten().map(created_size).sum::<usize>();
 
         // A pod that has its claims must not wait for those of others, which may be refused.
@@ -114,13 +153,17 @@ fn fill_all(view: &View<'_>, slots: &[Slot<'_>], is_ordered: bool) -> (Vec<Vec<S
         // As upstream, pods that need nothing count towards the slow start.
         sequences.push(batches);
 
-        if (is_ordered && !is_settled) || size > limits::TEMPLATES_PER_SYNC_SIZE_MAX {
+        let must_wait = management == Management::OrderedReady && !is_settled;
+        if must_wait || size > limits::TEMPLATES_PER_SYNC_SIZE_MAX {
             may_go_on = false;
             break;
         }
     }
 
-    (concurrently(sequences), may_go_on)
+    Filling {
+        batches: concurrently(sequences),
+        is_settled: may_go_on,
+    }
 }
 
 /// Merges the batches of several pods, for 1, 2, 4, … pods at a time.
@@ -168,11 +211,11 @@ fn is_up(view: &View<'_>, pod: &Pod) -> bool {
     view.is_available(pod) && !pod.is_terminating()
 }
 
-/// Creates or replaces the pod of one ordinal. Returns whether its successors may follow.
-fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>, is_ordered: bool) -> (Vec<Vec<Step>>, bool) {
+/// Creates or replaces the pod of one ordinal.
+fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>, management: Management) -> Filling {
     let Some(pod) = pod else {
         if claims::are_stale(view, ordinal) {
-            return (Vec::new(), false);
+            return Filling::unsettled(Vec::new());
         }
         let mut batches = vec![claims::missing(view, ordinal)];
         if let Some(pod) = identity::pod(view, ordinal) {
@@ -184,22 +227,24 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>, is_ordered: bool) -> (Vec<Vec
                 // The owners go first, so that a crash cannot lose them. After a refusal they go
                 // beside the pod, which they must not hold up.
                 let was_refused = matches!(view.attempt.last, Some(Failure::Rejected { .. }));
-                batches[usize::from(was_refused)].extend(claims::retain(view, &pod, ordinal, true));
+                batches[usize::from(was_refused)].extend(claims::retain(
+                    view,
+                    &pod,
+                    ordinal,
+                    Standing::Wanted,
+                ));
             }
         }
-        return (batches, false);
+        return Filling::unsettled(batches);
     };
 
     if pods::is_finished(pod) {
         // A StatefulSet restarts its pods whatever their exit code.
-        return (
-            if pod.is_terminating() {
-                Vec::new()
-            } else {
-                delete(view, pod)
-            },
-            false,
-        );
+        return Filling::unsettled(if pod.is_terminating() {
+            Vec::new()
+        } else {
+            delete(view, pod)
+        });
     }
 
     // A pending pod may be waiting for a claim that has been deleted.
@@ -211,11 +256,14 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>, is_ordered: bool) -> (Vec<Vec
     };
 
     let is_settled = is_up(view, pod);
-    if is_settled || is_pending || !is_ordered {
-        steps.extend(claims::retain(view, pod, ordinal, true));
+    if is_settled || is_pending || management == Management::Parallel {
+        steps.extend(claims::retain(view, pod, ordinal, Standing::Wanted));
         steps.extend(identity::relabel(pod, ordinal));
     }
-    (vec![steps], is_settled)
+    Filling {
+        batches: vec![steps],
+        is_settled,
+    }
 }
 
 /// How pods of old revisions are replaced.
@@ -238,7 +286,7 @@ impl Strategy {
 }
 
 /// Pods of old revisions to delete now.
-fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], is_ordered: bool) -> Vec<&'a Arc<Pod>> {
+fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], management: Management) -> Vec<&'a Arc<Pod>> {
     if Strategy::of(view) == Strategy::OnDelete {
         return Vec::new();
     }
@@ -251,7 +299,7 @@ fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], is_ordered: bool) -> Vec<&'
     // Pods below the partition are not updated, so they neither use the budget nor add to it.
     let total = (i64::from(view.set.spec.replicas.unwrap_or(1)) - partition).max(0);
     let limit = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
-    let limit = pods::part_of(limit, total, false).max(1);
+    let limit = pods::part_of(limit, total, Rounding::Down).max(1);
     let up = slots
         .iter()
         .filter(|(ordinal, pod)| *ordinal >= first && pod.is_some_and(|pod| is_up(view, pod)))
@@ -269,7 +317,7 @@ fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], is_ordered: bool) -> Vec<&'
             .filter_map(|(_, pod)| *pod);
         pods.filter(|pod| !pod.is_terminating() && !view.is_updated(pod))
     };
-    if is_ordered {
+    if management == Management::OrderedReady {
         return old().take(budget).collect();
     }
     // Replacing pods that are down anyway costs nothing.
@@ -311,7 +359,7 @@ fn reported(view: &View<'_>, mut step: Step, verb: &str, pod: &str) -> Vec<Vec<S
     };
     let failure = format!("{verb} Pod {pod} in StatefulSet {set} failed error: ");
     step.outcome_events = Some(OutcomeEvents {
-        failure: Some((reason, failure.into())),
+        failure: Some(EventText::new(reason, failure)),
         ..failure_events(view)
     });
 

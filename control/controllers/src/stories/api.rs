@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
+use http::Method;
 use kontiki_auth::admission::PLUGINS;
 use kontiki_auth::authentication::user::MASTERS;
 use kontiki_informers::cache::Change;
@@ -22,13 +23,14 @@ use kontiki_schema::typed::metadata;
 use serde_json::{Value, json};
 
 use super::clock;
+use crate::cluster::fixture::edit_metadata;
 use crate::io::JOB_VERSION;
 
 pub(super) type Answer = Result<Arc<Value>, ApiError>;
 
 pub(super) struct Request {
     pub sender: &'static str,
-    pub method: String,
+    pub method: Method,
     pub kind: &'static Kind,
     /// The key of a list has no name.
     pub key: Key,
@@ -59,7 +61,7 @@ impl Request {
         let name = rest.get(1).copied().unwrap_or(metadata(&body).name());
         Self {
             sender,
-            method: method.to_owned(),
+            method: method.parse().unwrap(),
             kind: catalog::kind(group, rest[0]),
             key: Key::new(namespace, name),
             subresource: rest.get(2).copied().unwrap_or_default().to_owned(),
@@ -179,9 +181,7 @@ impl Api {
             ));
         }
         if let Some(version) = &request.job_version {
-            let name = new["metadata"]["ownerReferences"][0]["name"]
-                .as_str()
-                .unwrap();
+            let name = metadata(&new).owner_references().first().unwrap().name();
             let job = self.find("jobs", &Key::new(&key.namespace, name));
             if job.is_none_or(|job| metadata(job).resource_version() != version) {
                 return Err(ApiError::conflict("batch", "jobs", name, "it has changed"));
@@ -297,7 +297,9 @@ impl Api {
 
     fn at_next_revision(&mut self, mut object: Value) -> Arc<Value> {
         self.revision += 1;
-        object["metadata"]["resourceVersion"] = self.revision.to_string().into();
+        edit_metadata(&mut object)
+            .resource_version()
+            .set(self.revision.to_string());
         object.into()
     }
 }

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use http::Method;
 use kontiki_informers::cache::Change;
 use kontiki_schema::typed::core_v1::{PersistentVolume, PersistentVolumeClaim, Pod};
-use kontiki_schema::typed::{apps_v1, batch_v1, metadata, policy_v1};
+use kontiki_schema::typed::{apps_v1, batch_v1, meta_v1, metadata, policy_v1};
 use serde_json::Value;
 
 use super::api::{Api, Request};
-use super::node::{has_ended, is_on_node, is_ready};
+use super::node::{self, has_ended, is_on_node, is_ready};
 use super::state;
 use super::trace::is_terminating;
+use crate::pods::Phase;
 
 type Verdict = Result<(), &'static str>;
 
@@ -26,9 +28,12 @@ pub(super) struct Invariants {
 
 /// Checks a request of a leader.
 pub(super) fn check_request(request: &Request) -> Verdict {
-    let is_blind = match request.method.as_str() {
-        "PATCH" => metadata(&request.body).resource_version().is_empty(),
-        "DELETE" => request.body["preconditions"]["uid"].is_null(),
+    let is_blind = match request.method {
+        Method::PATCH => metadata(&request.body).resource_version().is_empty(),
+        Method::DELETE => {
+            let options = meta_v1::DeleteOptions::of(&request.body);
+            options.preconditions().uid().is_none()
+        }
         _ => false,
     };
     never(is_blind, "may overwrite a change that it has not seen")
@@ -49,7 +54,7 @@ impl Invariants {
             "writes after the story has settled",
         )?;
 
-        if request.sender == "generic-garbage-collector" && request.method == "DELETE" {
+        if request.sender == "generic-garbage-collector" && request.method == Method::DELETE {
             let is_needed = api.all().any(|it| owns(it, object) && !is_terminating(it));
             never(is_needed, "collects an object that has an owner")?;
         }
@@ -165,7 +170,7 @@ fn is_past_deadline(object: &Value) -> bool {
 }
 
 fn is_running(pod: &Value) -> bool {
-    Pod::of(pod).status().phase() == "Running"
+    node::phase(pod) == Phase::Running
 }
 
 fn owns(owner: &Value, object: &Value) -> bool {

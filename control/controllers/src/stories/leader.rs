@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::api::Request;
 use super::clock;
+use super::failure::Failure;
 use crate::cluster::Cluster;
 use crate::driver::Driver;
 use crate::io::execute::Executor;
@@ -95,15 +96,15 @@ impl Leader {
     }
 
     /// Runs until all tasks wait, and returns their new requests.
-    pub(super) fn run(&mut self) -> Result<Vec<(Request, Reply)>, String> {
+    pub(super) fn run(&mut self) -> Result<Vec<(Request, Reply)>, Failure> {
         self.runtime.block_on(self.idle.notified());
 
         if self.loops.iter().any(mpsc::Sender::is_closed) {
-            return Err("an event loop has panicked".into());
+            return Err(Failure::LoopPanicked);
         }
         while let Ok((_, event, _)) = self.events.try_recv() {
             if event.reason == PANIC_REASON {
-                return Err(event.message);
+                return Err(Failure::CaughtPanic(event.message));
             }
         }
         Ok(std::mem::take(&mut self.outbox.lock()))

@@ -1,19 +1,50 @@
 //! The nodes, which treat a pod as its annotations say. `stories.py` defines them.
 
+use kontiki_informers::conditions::Status;
 use kontiki_informers::resource::{Resource, Target};
-use kontiki_schema::typed::core_v1::Pod;
+use kontiki_schema::typed::core_v1::{Pod, PodStatus};
 use serde_json::{Value, json};
 
 use super::api::Request;
 use super::clock;
+use crate::pods::Phase;
+
+/// The exit code of a container that SIGTERM has ended.
+const TERMINATED: u8 = 143;
+
+/// What a node reports of a pod.
+#[derive(Clone, Copy, PartialEq)]
+enum Report {
+    Ready,
+    Unready,
+    Exited(u8),
+}
+
+impl Report {
+    fn phase(self) -> &'static str {
+        match self {
+            Self::Ready | Self::Unready => "Running",
+            Self::Exited(0) => "Succeeded",
+            Self::Exited(_) => "Failed",
+        }
+    }
+
+    fn is_on(self, pod: &Value) -> bool {
+        Pod::of(pod).status().phase() == self.phase() && is_ready(pod) == (self == Self::Ready)
+    }
+}
+
+pub(super) fn phase(pod: &Value) -> Phase {
+    Phase::parse(Pod::of(pod).status().phase())
+}
 
 pub(super) fn has_ended(pod: &Value) -> bool {
-    matches!(Pod::of(pod).status().phase(), "Succeeded" | "Failed")
+    matches!(phase(pod), Phase::Succeeded | Phase::Failed)
 }
 
 pub(super) fn is_ready(pod: &Value) -> bool {
     let mut conditions = Pod::of(pod).status().conditions().iter();
-    conditions.any(|it| it.type_() == "Ready" && it.status() == "True")
+    conditions.any(|it| it.type_() == "Ready" && it.status() == Status::True.name())
 }
 
 pub(super) fn is_on_node(pod: &Value) -> bool {
@@ -29,51 +60,58 @@ pub(super) fn fate(pod: &Value) -> Option<&str> {
     Pod::of(pod).metadata().annotations().get("fate")
 }
 
+/// Whether the pod ignores its deletion.
+pub(super) fn hangs(pod: &Value) -> bool {
+    Pod::of(pod).metadata().annotations().contains_key("hangs")
+}
+
 /// What the pod's node does next.
 pub(super) fn next_request(pod: &Value) -> Option<Request> {
     let metadata = Pod::of(pod).metadata();
-    let annotations = metadata.annotations();
     let path = Target::new(Resource::POD, metadata.namespace(), metadata.name()).path();
-    let must_stop = metadata.deletion_timestamp().is_some() && annotations.get("hangs").is_none();
+    let must_stop = metadata.deletion_timestamp().is_some() && !hangs(pod);
 
     if has_ended(pod) {
         let options = json!({"gracePeriodSeconds": 0});
         return must_stop.then(|| Request::new("node", "DELETE", &path, options));
     }
 
-    let (phase, ready, exit_code) = match fate(pod) {
-        _ if must_stop => ("Failed", false, Some(143)),
-        Some("failed") => ("Failed", false, Some(1)),
-        Some("succeeded") => ("Succeeded", false, Some(0)),
-        fate => ("Running", fate != Some("unready"), None),
+    let report = match fate(pod) {
+        _ if must_stop => Report::Exited(TERMINATED),
+        Some("failed") => Report::Exited(1),
+        Some("succeeded") => Report::Exited(0),
+        Some("unready") => Report::Unready,
+        _ => Report::Ready,
     };
-    if !is_on_node(pod) || (Pod::of(pod).status().phase() == phase && is_ready(pod) == ready) {
+    if !is_on_node(pod) || report.is_on(pod) {
         return None;
     }
 
-    let patch = json!({"status": status(pod, phase, ready, exit_code)});
+    let patch = json!({"status": status(pod, report)});
     Some(Request::new("node", "PATCH", &(path + "/status"), patch))
 }
 
-fn status(pod: &Value, phase: &str, ready: bool, exit_code: Option<u8>) -> Value {
+fn status(pod: &Value, report: Report) -> Value {
     let now = format!("{:.0}", clock::now());
     let all = Pod::of(pod).status().conditions().iter();
     let others = all.filter(|it| it.type_() != "Ready");
     let mut conditions: Vec<Value> = others.map(|it| it.json().clone()).collect();
-    let readiness = if ready { "True" } else { "False" };
+    let readiness = Status::from(report == Report::Ready);
     conditions.push(json!({"type": "Ready", "status": readiness, "lastTransitionTime": now}));
 
-    let mut status = json!({"phase": phase, "conditions": conditions});
-    if let Some(code) = exit_code {
+    let mut status = json!({"phase": report.phase(), "conditions": conditions});
+    let mut edited = PodStatus::edit(&mut status);
+    if let Report::Exited(code) = report {
         let state = json!({"terminated": {"exitCode": code, "finishedAt": now}});
-        status["containerStatuses"] = json!([{"name": "main", "state": state}]);
+        let container = json!({"name": "main", "state": state});
+        edited.container_statuses().set_items([container]);
     }
 
-    if Pod::of(pod).status().phase() == "Pending" {
+    if phase(pod) == Phase::Pending {
         let unique: u16 = Pod::of(pod).metadata().resource_version().parse().unwrap();
         let address = format!("10.0.{}.{}", unique / 256, unique % 256);
-        status["podIP"] = json!(address);
-        status["podIPs"] = json!([{"ip": address}]);
+        edited.pod_ip().set(&address);
+        edited.pod_ips().set_items([json!({"ip": address})]);
     }
     status
 }

@@ -12,11 +12,12 @@ mod tests;
 mod volumes;
 mod workloads;
 
+use kontiki_informers::resource::Resource;
 use serde_json::Value;
 
 use self::open::Open;
 use super::state::State;
-use super::trace::{Id, Trace};
+use super::trace::{Id, Trace, is_a};
 
 /// Looks at an object as it was before the step. Returns `None` unless its race has gone differently.
 type Recogniser = fn(&Value, Runs<'_>) -> Option<Vec<Open>>;
@@ -88,6 +89,7 @@ impl<'a> Runs<'a> {
 }
 
 /// Returns the object's `Id` if it has one of these kinds.
-fn id_if(object: &Value, kinds: &[&str]) -> Option<Id> {
-    Some(Id::of(object)).filter(|id| kinds.contains(&id.kind.as_str()))
+fn id_if(object: &Value, kinds: &[Resource]) -> Option<Id> {
+    let is_wanted = kinds.iter().any(|kind| is_a(object, kind));
+    is_wanted.then(|| Id::of(object))
 }

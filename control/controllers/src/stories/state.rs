@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use kontiki_schema::typed::metadata;
+use kontiki_informers::resource::Resource;
+use kontiki_schema::typed::{core_v1, discovery_v1, metadata, policy_v1};
 use serde_json::Value;
 
 use super::api::{self, Api};
-use super::node;
+use super::{node, trace};
 
 const COMPARED: [&str; 10] = [
     "/metadata/annotations/deployment.kubernetes.io~1revision",
@@ -71,12 +72,13 @@ pub(super) fn has_rivals(api: &Api) -> bool {
         .collect();
 
     // A single one may take the room that a later pod makes by preemption.
-    bare.len() > 1 || bare.iter().any(|pod| pod["spec"]["priority"] != 0)
+    let has_priority = |pod: &Value| core_v1::Pod::of(pod).spec().priority() != Some(0);
+    bare.len() > 1 || bare.iter().any(|pod| has_priority(pod))
 }
 
 pub(super) fn line(object: &Value) -> String {
     let metadata = metadata(object);
-    let kind = object["kind"].as_str().unwrap();
+    let kind = trace::kind(object);
     let name = match kind {
         "Pod" => metadata
             .labels()
@@ -94,18 +96,26 @@ pub(super) fn line(object: &Value) -> String {
         line += ", terminating";
     }
     // As in Kubernetes, a budget that cannot be computed keeps whichever counts it had.
-    if kind == "PodDisruptionBudget" && object["status"]["conditions"][0]["reason"] == "SyncFailed"
-    {
-        return format!(
-            "{line}, has failed and allows {}",
-            object["status"]["disruptionsAllowed"]
-        );
+    if trace::is_a(object, &Resource::POD_DISRUPTION_BUDGET) {
+        let status = policy_v1::PodDisruptionBudget::of(object).status();
+        if status
+            .conditions()
+            .first()
+            .is_some_and(|it| it.reason() == "SyncFailed")
+        {
+            return format!(
+                "{line}, has failed and allows {}",
+                status.disruptions_allowed()
+            );
+        }
     }
+
     for value in COMPARED.iter().filter_map(|field| object.pointer(field)) {
         line += &format!(", {}", comparable(value));
     }
-    if let Some(endpoints) = object["endpoints"].as_array() {
-        let conditions = endpoints.iter().map(|it| it["conditions"].clone());
+    let endpoints = discovery_v1::EndpointSlice::of(object).endpoints();
+    if endpoints.is_present() {
+        let conditions = endpoints.iter().map(|it| it.conditions().json().clone());
         line += &format!(", {}", comparable(&conditions.collect()));
     }
     line

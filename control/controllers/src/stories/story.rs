@@ -103,9 +103,13 @@ impl Pods {
         pods.sort_by_key(|&pod| {
             let metadata = metadata(pod);
             let order = [
-                pod["spec"]["containers"][0]["image"].as_str(),
+                Pod::of(pod)
+                    .spec()
+                    .containers()
+                    .first()
+                    .map(|it| it.image()),
                 Some(Pod::of(pod).spec().node_name()),
-                metadata.annotations().get("fate"),
+                node::fate(pod),
                 metadata.annotations().get("hangs"),
                 metadata.labels().get("apps.kubernetes.io/pod-index"),
                 metadata

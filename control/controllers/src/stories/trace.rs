@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kontiki_informers::cache::Change;
+use kontiki_informers::resource::Resource;
+use kontiki_schema::typed::apps_v1::ControllerRevision;
 use kontiki_schema::typed::metadata;
 use serde_json::Value;
 
@@ -39,7 +41,7 @@ pub(super) struct Id {
 impl Id {
     pub(super) fn of(object: &Value) -> Self {
         Self {
-            kind: object["kind"].as_str().unwrap().to_owned(),
+            kind: kind(object).to_owned(),
             name: metadata(object).name().to_owned(),
         }
     }
@@ -49,8 +51,16 @@ impl Id {
     }
 
     pub(super) fn owns_pod(&self, object: &Value) -> bool {
-        object["kind"] == "Pod" && self.owns(object)
+        is_a(object, &Resource::POD) && self.owns(object)
     }
+}
+
+pub(super) fn kind(object: &Value) -> &str {
+    object["kind"].as_str().unwrap()
+}
+
+pub(super) fn is_a(object: &Value, resource: &Resource) -> bool {
+    kind(object) == resource.kind
 }
 
 pub(super) fn owners(object: &Value) -> BTreeSet<Id> {
@@ -61,6 +71,11 @@ pub(super) fn owners(object: &Value) -> BTreeSet<Id> {
             name: it.name().to_owned(),
         })
         .collect()
+}
+
+/// Returns `None` for any other object than a ControllerRevision.
+pub(super) fn revision_number(object: &Value) -> Option<i64> {
+    is_a(object, &Resource::CONTROLLER_REVISION).then(|| ControllerRevision::of(object).revision())
 }
 
 pub(super) fn is_terminating(object: &Value) -> bool {

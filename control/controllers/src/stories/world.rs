@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::Method;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::{Change, WatchEvent};
 use kontiki_informers::resource::Key;
@@ -14,6 +15,7 @@ use kontiki_schema::typed::metadata;
 use serde_json::Value;
 
 use super::api::{self, Answer, Api, Request};
+use super::failure::Failure;
 use super::faults::{Fault, Faults, LATENCY};
 use super::invariants::{self, Invariants};
 use super::leader::{Leader, Reply};
@@ -92,7 +94,7 @@ impl<'a> World<'a> {
         &mut self,
         steps: &[Step],
         duration: Duration,
-    ) -> Result<VecDeque<Trace>, String> {
+    ) -> Result<VecDeque<Trace>, Failure> {
         let now = clock::now();
         // Its leader has listed everything by the time of the next step.
         clock::set(now - WARM_UP);
@@ -113,7 +115,7 @@ impl<'a> World<'a> {
         traces
     }
 
-    pub(super) fn play(&mut self, step: &Step, duration: Duration) -> Result<Trace, String> {
+    pub(super) fn play(&mut self, step: &Step, duration: Duration) -> Result<Trace, Failure> {
         self.trace.before = self.api.all().cloned().collect();
         self.api.step += 1;
         self.timeline
@@ -155,7 +157,7 @@ impl<'a> World<'a> {
         }
     }
 
-    pub(super) fn run_for(&mut self, duration: Duration) -> Result<(), String> {
+    pub(super) fn run_for(&mut self, duration: Duration) -> Result<(), Failure> {
         let end = clock::now() + duration;
         let mut ticks = 0;
         while ticks < TICKS_MAX {
@@ -174,10 +176,10 @@ impl<'a> World<'a> {
             // Each new leader repeats work, and faults may bring thousands of them.
             ticks = if self.term == term { ticks + 1 } else { 0 };
         }
-        Err(format!("{}, the story does not settle", self.name))
+        Err(Failure::Unsettled { world: self.name })
     }
 
-    fn handle(&mut self, input: Input) -> Result<(), String> {
+    fn handle(&mut self, input: Input) -> Result<(), Failure> {
         match input {
             Input::Request(term, request, reply) => self.receive(term, request, reply)?,
             Input::Answer(reply, answer) => drop(reply.send(match answer {
@@ -202,7 +204,7 @@ impl<'a> World<'a> {
         Ok(())
     }
 
-    fn run_leaders(&mut self) -> Result<(), String> {
+    fn run_leaders(&mut self) -> Result<(), Failure> {
         for (&term, leader) in &mut self.leaders {
             let requests = leader.run();
             for at in clock::take_timers() {
@@ -221,8 +223,11 @@ impl<'a> World<'a> {
         Ok(())
     }
 
-    fn receive(&mut self, term: Term, mut request: Request, reply: Reply) -> Result<(), String> {
-        invariants::check_request(&request).map_err(|what| format!("{request} {what}"))?;
+    fn receive(&mut self, term: Term, mut request: Request, reply: Reply) -> Result<(), Failure> {
+        invariants::check_request(&request).map_err(|violation| Failure::Request {
+            request: request.to_string(),
+            violation,
+        })?;
         // After that check, so that a bug is found by its consequences.
         if let Some(bug) = self.bug {
             bug.alter_request(&mut request);
@@ -256,7 +261,7 @@ impl<'a> World<'a> {
         Ok(())
     }
 
-    fn serve_unanswered(&mut self, term: Term, request: &Request) -> Result<(), String> {
+    fn serve_unanswered(&mut self, term: Term, request: &Request) -> Result<(), Failure> {
         if let Ok(object) = self.serve(Some(term), request)? {
             self.trace.unanswered.push(object);
         }
@@ -265,20 +270,24 @@ impl<'a> World<'a> {
     }
 
     /// Fails if the request breaks an invariant.
-    fn serve(&mut self, term: Option<Term>, request: &Request) -> Result<Answer, String> {
+    fn serve(&mut self, term: Option<Term>, request: &Request) -> Result<Answer, Failure> {
         let answer = self.api.serve(request);
         let outcome = match &answer {
             Ok(object) => metadata(object).resource_version(),
             Err(error) => error.reason,
         };
         self.log(term, &format!("{request}: {outcome} {}", request.body));
-        if request.method == "POST" && matches!(outcome, "Forbidden" | "InternalError") {
+        if request.method == Method::POST && matches!(outcome, "Forbidden" | "InternalError") {
             self.trace.refused.push(request.body.clone());
         }
 
         for (plural, change) in std::mem::take(&mut self.api.changes) {
             let verdict = self.invariants.check(&self.api, request, plural, &change);
-            verdict.map_err(|what| format!("{}, {request} {what}", self.name))?;
+            verdict.map_err(|violation| Failure::Write {
+                world: self.name,
+                request: request.to_string(),
+                violation,
+            })?;
             self.publish(plural, &change);
             self.trace.writes.push(Write { term, change });
         }

@@ -88,7 +88,7 @@ fn closure(mut found: BTreeSet<Id>, neighbours: impl Fn(&Id) -> Vec<Id>) -> BTre
 
 fn blocks(object: &Value, owner: &Id) -> bool {
     let mut references = metadata(object).owner_references().iter();
-    references.any(|it| it.name() == owner.name && it.json()["blockOwnerDeletion"] == true)
+    references.any(|it| it.name() == owner.name && it.block_owner_deletion() == Some(true))
 }
 
 fn waits_for_dependents(object: &Value) -> bool {

@@ -1,5 +1,6 @@
 //! Races between the Job controller and the end of a pod.
 
+use kontiki_informers::resource::Resource;
 use kontiki_schema::typed::batch_v1::Job;
 use serde_json::Value;
 
@@ -9,7 +10,7 @@ use crate::stories::trace::{Id, Trace};
 /// The user deletes the last active pod of a Job that has otherwise succeeded. The controller sees
 /// the pod while it terminates, and the Job succeeds; or only once it has failed, and the Job fails.
 pub(super) fn unseen_termination(job: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
-    let id = id_if(job, &["Job"])?;
+    let id = id_if(job, &[Resource::JOB])?;
     // Under the other policy, a pod counts as failed as soon as it terminates.
     if Job::of(job).spec().pod_replacement_policy() != Some("Failed") {
         return None;

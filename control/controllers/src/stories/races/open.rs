@@ -3,14 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kontiki_informers::resource::Resource;
 use kontiki_kinds::catalog::label_selector;
-use kontiki_schema::typed::core_v1::Service;
+use kontiki_schema::typed::apps_v1::{DeploymentCondition, ReplicaSet};
+use kontiki_schema::typed::core_v1::{PersistentVolume, ResourceQuota, Service};
 use kontiki_schema::typed::metadata;
 use kontiki_schema::typed::policy_v1::PodDisruptionBudget;
 use serde_json::{Value, json};
 
+use crate::cluster::fixture::edit_metadata;
+use crate::cluster::services::SERVICE_NAME;
 use crate::stories::node;
-use crate::stories::trace::{Id, Trace, is_terminating};
+use crate::stories::trace::{Id, Trace, is_a, is_terminating, revision_number};
 
 /// A part of the end state that may differ between two correct runs.
 pub(super) enum Open {
@@ -65,11 +69,13 @@ impl Open {
             Self::Pods(owner, nodes) => {
                 owner.owns_pod(object) && nodes.contains(node::name(object))
             }
-            Self::NamedPods(names) => id.kind == "Pod" && names.contains(&id.name),
+            Self::NamedPods(names) => is_a(object, &Resource::POD) && names.contains(&id.name),
             // A slice is replaced when it loses its last endpoint.
-            Self::Counts(workload) => id.kind == "EndpointSlice" && follows(object, workload, run),
+            Self::Counts(workload) => {
+                is_a(object, &Resource::ENDPOINT_SLICE) && follows(object, workload, run)
+            }
             Self::RevisionsBelow(owner, latest) => {
-                owner.owns(object) && object["revision"].as_i64().is_some_and(|it| it < *latest)
+                owner.owns(object) && revision_number(object).is_some_and(|it| it < *latest)
             }
             Self::Revision(revision) => *revision == id,
             Self::Deletion(raced) if *raced == id => {
@@ -93,7 +99,7 @@ impl Open {
         match (self, id.kind.as_str()) {
             (Self::Survivors(owner), "Pod") if owner.owns(object) => {
                 // A uid begins with the step that has created the object.
-                object["metadata"]["uid"] = "**".into();
+                edit_metadata(object).uid().set("**");
                 object["spec"]["nodeName"] = Value::Null;
             }
             (Self::Survivors(workload), "Endpoints") if follows(object, workload, run) => {
@@ -110,21 +116,23 @@ impl Open {
             (Self::Counts(workload), "PodDisruptionBudget") if follows(object, workload, run) => {
                 object["status"] = Value::Null
             }
-            (Self::Counts(_), "ResourceQuota") if object["status"]["used"].is_object() => {
+            (Self::Counts(_), "ResourceQuota")
+                if ResourceQuota::of(object).status().used().is_present() =>
+            {
                 object["status"]["used"]["pods"] = Value::Null
             }
             (Self::Counts(workload), _) if *workload == id => object["status"] = Value::Null,
             (Self::Progress(deployment), _) if *deployment == id => {
                 let conditions = items(object, "/status/conditions");
                 conditions
-                    .filter(|it| it["type"] == "Progressing")
+                    .filter(|it| DeploymentCondition::of(it).type_() == "Progressing")
                     .for_each(|it| *it = Value::Null);
             }
             (Self::Verdict(job), _) if *job == id => object["status"]["conditions"] = Value::Null,
             (Self::Node(pod), _) if *pod == id => object["spec"]["nodeName"] = Value::Null,
             (Self::Binding(claim), _) if *claim == id => object["status"] = Value::Null,
             (Self::Binding(claim), "PersistentVolume")
-                if object["spec"]["claimRef"]["name"] == claim.name =>
+                if PersistentVolume::of(object).spec().claim_ref().name() == claim.name =>
             {
                 object["spec"]["claimRef"] = Value::Null
             }
@@ -152,7 +160,7 @@ fn follows(object: &Value, workload: &Id, run: &Trace) -> bool {
         "Endpoints" => selector_of_service(about.name()),
         "EndpointSlice" => about
             .labels()
-            .get("kubernetes.io/service-name")
+            .get(SERVICE_NAME)
             .and_then(selector_of_service),
         _ => Some(
             PodDisruptionBudget::of(object)
@@ -165,8 +173,9 @@ fn follows(object: &Value, workload: &Id, run: &Trace) -> bool {
     selector
         .zip(find(workload))
         .is_some_and(|(selector, workload)| {
-            let template = &workload["spec"]["template"];
-            label_selector::matches(&selector, metadata(template).labels().json())
+            // All workloads have their template in the same place.
+            let template = ReplicaSet::of(workload).spec().template();
+            label_selector::matches(&selector, template.metadata().labels().json())
         })
 }
 

@@ -1,5 +1,7 @@
 //! Races between a preemption and faults.
 
+use kontiki_informers::resource::Resource;
+use kontiki_schema::typed::core_v1::Pod;
 use serde_json::Value;
 
 use super::{Open, Runs, id_if};
@@ -10,11 +12,13 @@ use crate::stories::trace::{Id, Trace, Write};
 /// victim, or the nomination was never stored. It takes the best node, which may be another.
 pub(super) fn unseen_nomination(victim: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
     let Runs { calm, faulty } = runs;
-    let victim_id = id_if(victim, &["Pod"])?;
+    let victim_id = id_if(victim, &[Resource::POD])?;
     let eviction = faulty.writes_to(&victim_id).find(|it| it.deletes())?;
 
-    let is_nomination =
-        |write: &&Write| write.object()["status"]["nominatedNodeName"] == node::name(victim);
+    let is_nomination = |write: &&Write| {
+        let nominated = Pod::of(write.object()).status().nominated_node_name();
+        !nominated.is_empty() && nominated == node::name(victim)
+    };
     let preemptor = Id::of(calm.writes.iter().find(is_nomination)?.object());
     let bound_to = |run| binding(run, &preemptor).map(|write| node::name(write.object()));
 

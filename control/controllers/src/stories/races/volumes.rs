@@ -2,16 +2,21 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_informers::resource::Resource;
+use kontiki_schema::typed::core_v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::Value;
 
 use super::{Open, Runs, id_if};
-use crate::stories::trace::{Id, Trace};
+use crate::stories::trace::{Id, Trace, is_a};
 
 /// A StatefulSet makes more claims at once than there are free volumes. Any of them may get the
 /// last one.
 pub(super) fn last_volume(volume: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
-    let id = id_if(volume, &["PersistentVolume"])?;
-    let is_free = |it: &Value| it["kind"] == "PersistentVolume" && it["spec"]["claimRef"].is_null();
+    let id = id_if(volume, &[Resource::PERSISTENT_VOLUME])?;
+    let is_free = |it: &Value| {
+        is_a(it, &Resource::PERSISTENT_VOLUME)
+            && !PersistentVolume::of(it).spec().claim_ref().is_present()
+    };
     let runs_out = |run: &Trace| {
         run.writes_to(&id).any(|it| it.ends(is_free)) && !run.after.iter().any(|it| is_free(it))
     };
@@ -25,7 +30,7 @@ pub(super) fn last_volume(volume: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
         .calm
         .after
         .iter()
-        .find_map(|it| id_if(it, &["StatefulSet"]))?;
+        .find_map(|it| id_if(it, &[Resource::STATEFUL_SET]))?;
     let pods = [Open::Survivors, Open::Readiness, Open::Counts].map(|open| open(set.clone()));
     let claims = (&one ^ &other).into_iter().map(Open::Binding);
     Some(claims.chain(pods).collect())
@@ -35,8 +40,8 @@ fn pending_claims(run: &Trace) -> BTreeSet<Id> {
     let pending = run
         .after
         .iter()
-        .filter(|it| it["status"]["phase"] == "Pending");
+        .filter(|it| PersistentVolumeClaim::of(it).status().phase() == "Pending");
     pending
-        .filter_map(|it| id_if(it, &["PersistentVolumeClaim"]))
+        .filter_map(|it| id_if(it, &[Resource::PERSISTENT_VOLUME_CLAIM]))
         .collect()
 }

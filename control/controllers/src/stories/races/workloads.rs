@@ -3,18 +3,22 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kontiki_informers::resource::Resource;
 use kontiki_schema::typed::{apps_v1, metadata};
 use serde_json::Value;
 
 use super::{Open, Runs, id_if};
 use crate::revisions::HASH_LABEL;
-use crate::stories::trace::{Id, Trace, Write, owners};
+use crate::stories::trace::{Id, Trace, Write, is_a, owners, revision_number};
 use crate::stories::{api, node};
 
 /// A replica is created twice under different names, by two leaders or after a lost answer. The
 /// surplus costs an older pod.
 pub(super) fn surplus_replica(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
-    let id = id_if(set, &["ReplicaSet", "ReplicationController"])?;
+    let id = id_if(
+        set,
+        &[Resource::REPLICA_SET, Resource::REPLICATION_CONTROLLER],
+    )?;
     let creators = |run: &Trace| -> Vec<_> {
         let creations = run.pod_writes(&id).filter(|write| write.creates());
         creations.map(|write| write.term).collect()
@@ -33,7 +37,7 @@ pub(super) fn surplus_replica(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> 
 /// A Deployment shrinks a ReplicaSet and grows it, in either order. The second change comes before
 /// or after the pods have followed the first.
 pub(super) fn reversed_scaling(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
-    let id = id_if(set, &["ReplicaSet"])?;
+    let id = id_if(set, &[Resource::REPLICA_SET])?;
     let reverses = |run: &Trace| {
         let changes = || run.writes_to(&id).map(|it| it.increase("/spec/replicas"));
         changes().any(|by| by < 0) && changes().any(|by| by > 0)
@@ -46,7 +50,7 @@ pub(super) fn reversed_scaling(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>>
 /// A ReplicaSet ranks its pods again after only some of its deletions, when another node is the
 /// fullest. If the other deletions still arrive, the set has lost a pod too many, and replaces it.
 pub(super) fn interrupted_scale_down(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
-    let id = id_if(set, &["ReplicaSet"])?;
+    let id = id_if(set, &[Resource::REPLICA_SET])?;
     // Nodes do not matter to a set without a Deployment.
     owners(set).first()?;
 
@@ -76,7 +80,7 @@ pub(super) fn interrupted_scale_down(set: &Value, runs: Runs<'_>) -> Option<Vec<
 
 /// A rollout deletes old pods from the fullest node, before or after the new ones are bound.
 pub(super) fn fullest_node(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
-    let id = id_if(set, &["ReplicaSet"])?;
+    let id = id_if(set, &[Resource::REPLICA_SET])?;
     let [one, other] = runs.map(|run| nodes_of_victims(&id, run));
     let is_race =
         one.len() == other.len() && one != other && runs.both(|run| binds_new_pod(set, run));
@@ -86,8 +90,8 @@ pub(super) fn fullest_node(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
 /// A refused pod stops the rollout of a DaemonSet or StatefulSet, after more or fewer of its
 /// deletions.
 pub(super) fn refused_successor(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
-    let id = id_if(set, &["DaemonSet", "StatefulSet"])?;
-    let is_daemon_set = id.kind == "DaemonSet";
+    let id = id_if(set, &[Resource::DAEMON_SET, Resource::STATEFUL_SET])?;
+    let is_daemon_set = is_a(set, &Resource::DAEMON_SET);
     // The names of a DaemonSet's pods differ between runs.
     let slot = |pod: &Value| {
         if is_daemon_set {
@@ -106,7 +110,7 @@ pub(super) fn refused_successor(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>
     // An old revision stays for as long as one of its pods does, and is deleted after the pods.
     let revisions = |run: &Trace| -> BTreeSet<i64> {
         let owned = run.after.iter().filter(|it| id.owns(it));
-        owned.filter_map(|it| it["revision"].as_i64()).collect()
+        owned.filter_map(|it| revision_number(it)).collect()
     };
     let latest = revisions(runs.calm).pop_last().unwrap_or(0);
     let old_revisions = Open::RevisionsBelow(id.clone(), latest);
@@ -125,24 +129,25 @@ pub(super) fn refused_successor(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>
 /// A DaemonSet has too many revisions, and pods use the oldest. It deletes the oldest revision or a
 /// later revision, whichever it first sees unused, or both if it has not seen its first deletion.
 pub(super) fn freed_revision(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
-    let id = id_if(set, &["DaemonSet"])?;
+    let id = id_if(set, &[Resource::DAEMON_SET])?;
     let before = || runs.calm.before.iter().filter(|it| id.owns(it));
     let is_deleted =
         |revision: &Value, run: &Trace| run.writes_to(&Id::of(revision)).any(|it| it.deletes());
 
-    let revisions = before().filter(|it| it["kind"] == "ControllerRevision");
+    let revisions = before().filter(|it| is_a(it, &Resource::CONTROLLER_REVISION));
     let raced: Vec<_> = revisions
         .filter(|it| runs.differ_in(|run| is_deleted(it, run)))
         .collect();
-    let oldest = raced.iter().min_by_key(|it| it["revision"].as_i64())?;
+    let oldest = raced.iter().min_by_key(|it| revision_number(it))?;
 
-    let hash = |object: &Value| object["metadata"]["labels"][HASH_LABEL].clone();
-    let was_used = before().any(|it| it["kind"] == "Pod" && hash(it) == hash(oldest));
+    let oldest_hash = metadata(oldest).labels().get(HASH_LABEL);
+    let uses_oldest = |pod: &Value| metadata(pod).labels().get(HASH_LABEL) == oldest_hash;
+    let was_used = before().any(|it| is_a(it, &Resource::POD) && uses_oldest(it));
     let deletions = |run| raced.iter().filter(|it| is_deleted(it, run)).count();
 
     let is_repeated = deletions(runs.calm) == 0
         && raced.len() == 1
-        && before().any(|it| it["kind"] == "ControllerRevision" && is_deleted(it, runs.calm));
+        && before().any(|it| is_a(it, &Resource::CONTROLLER_REVISION) && is_deleted(it, runs.calm));
 
     let is_race = was_used && (!runs.differ_in(deletions) || is_repeated);
     is_race.then(|| raced.iter().map(|it| Open::Revision(Id::of(it))).collect())
@@ -150,7 +155,7 @@ pub(super) fn freed_revision(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
 
 /// A pod is replaced between two writes of a status, so that a stalled Deployment sees no progress.
 pub(super) fn unseen_progress(deployment: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
-    let id = id_if(deployment, &["Deployment"])?;
+    let id = id_if(deployment, &[Resource::DEPLOYMENT])?;
     let is_stalled = |run: &Trace| {
         run.after
             .iter()
@@ -170,11 +175,11 @@ pub(super) fn unseen_progress(deployment: &Value, runs: Runs<'_>) -> Option<Vec<
 fn replaced_pods(set: &Value, runs: Runs<'_>) -> Vec<Open> {
     let id = Id::of(set);
     let victims = runs.map(|run| run.victims(&id)).concat();
-    let hangs = |pod: &Value| metadata(pod).annotations().get("hangs").is_some();
-    let has_own_fate = |pod: &Value| node::fate(pod) != node::fate(&set["spec"]["template"]);
+    let template = apps_v1::ReplicaSet::of(set).spec().template().json();
+    let has_own_fate = |pod: &Value| node::fate(pod) != node::fate(template);
 
     let mut open = vec![Open::Survivors(id.clone())];
-    if victims.iter().any(|pod| hangs(pod)) || runs.either(|run| run.has_refusal(&id)) {
+    if victims.iter().any(|pod| node::hangs(pod)) || runs.either(|run| run.has_refusal(&id)) {
         // A victim stays, or gets no successor.
         let successors = runs.iter().flat_map(|run| run.pod_writes(&id));
         let nodes = successors.map(|write| node::name(write.object()).to_owned());
