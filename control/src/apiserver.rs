@@ -11,6 +11,7 @@ mod background;
 pub(crate) mod bootstrap;
 mod bound_pods;
 pub(crate) mod compaction;
+mod conditions;
 mod conversion;
 pub(crate) mod definitions;
 pub(crate) mod fairness;
@@ -23,6 +24,7 @@ pub(crate) mod pace;
 mod review_webhook;
 pub mod revocation;
 pub(crate) mod service_cidrs;
+mod subresource;
 pub(crate) mod token_webhook;
 mod watch_cache;
 

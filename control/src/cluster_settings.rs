@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kontiki_kinds::catalog::{PodNetwork, Ranges};
 use kontiki_rules::network::Networks;
+use kontiki_schema::typed::networking_v1::ServiceCIDR;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -40,6 +41,13 @@ struct Setting {
 }
 
 type Record = BTreeMap<String, Setting>;
+
+/// What the store has. Without a record, it is empty and the revision is 0.
+#[derive(Default)]
+struct StoredRecord {
+    record: Record,
+    revision: i64,
+}
 
 /// A flag that contradicts the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -76,23 +84,23 @@ pub async fn adopt(
                 tracing::info!(%error, "waiting for the store to become available");
             }
         });
-        let Ok((stored, revision, implied)) = read else {
+        let Ok((stored, implied)) = read else {
             storage.leave_current_endpoint();
             tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         };
 
-        let record =
-            settle(&stored, given, &implied, server).map_err(|conflict| conflict.to_string())?;
+        let record = settle(&stored.record, given, &implied, server)
+            .map_err(|conflict| conflict.to_string())?;
         let flags = flags_of(&record);
         check(&flags)?;
-        if record == stored {
+        if record == stored.record {
             return Ok(flags);
         }
 
         let value = serde_json::to_vec(&record).expect("strings serialize to JSON");
-        match storage.update(KEY, value, revision, &[], 0).await {
-            Ok(Written::Done(_)) => conflicts(&stored, given).for_each(|Conflict { flag, given, stored }| {
+        match storage.update(KEY, value, stored.revision, &[], 0).await {
+            Ok(Written::Done(_)) => conflicts(&stored.record, given).for_each(|Conflict { flag, given, stored }| {
                 tracing::warn!("changed --{flag} from {stored} to {given}; other servers follow at their next start");
             }),
             // The next round reads what has been stored.
@@ -139,7 +147,7 @@ fn changes(adopted: &Flags, reported: &Flags, current: &Flags) -> Vec<String> {
 
 /// What the next server that starts will adopt.
 pub(crate) async fn current(storage: &Storage) -> Result<Flags, StoreFailure> {
-    Ok(flags_of(&read(storage).await?.0))
+    Ok(flags_of(&read(storage).await?.record))
 }
 
 fn flags_of(record: &Record) -> Flags {
@@ -152,23 +160,23 @@ pub(crate) async fn conflict_of_joiner(
     storage: &Storage,
     given: &Flags,
 ) -> Result<Option<Conflict>, StoreFailure> {
-    Ok(conflicts(&read(storage).await?.0, given).next())
+    Ok(conflicts(&read(storage).await?.record, given).next())
 }
 
-async fn read(storage: &Storage) -> Result<(Record, i64), StoreFailure> {
+async fn read(storage: &Storage) -> Result<StoredRecord, StoreFailure> {
     let Some(stored) = storage.get(KEY).await?.0 else {
-        return Ok((Record::new(), 0));
+        return Ok(StoredRecord::default());
     };
-    Ok((
-        serde_json::from_slice(&stored.value).unwrap_or_default(),
-        stored.mod_revision,
-    ))
+    Ok(StoredRecord {
+        record: serde_json::from_slice(&stored.value).unwrap_or_default(),
+        revision: stored.mod_revision,
+    })
 }
 
 /// Reads the record. It also returns the networks that the cluster has without a record, which are
 /// the defaults if the cluster is new.
-async fn read_with_implied(storage: &Storage) -> Result<(Record, i64, Flags), StoreFailure> {
-    let (record, revision) = read(storage).await?;
+async fn read_with_implied(storage: &Storage) -> Result<(StoredRecord, Flags), StoreFailure> {
+    let stored = read(storage).await?;
     let find = async |key: &'static str| match storage.get(key).await {
         Err(error @ StoreFailure::Unavailable(_)) => Err(error),
         // After another failure the key counts as present, so that no default is imposed.
@@ -179,8 +187,8 @@ async fn read_with_implied(storage: &Storage) -> Result<(Record, i64, Flags), St
     };
 
     let mut implied = Flags::new();
-    let published = find(SERVICE_CIDR).await?;
-    if let Some(Value::Array(cidrs)) = published.as_ref().map(|object| &object["spec"]["cidrs"]) {
+    let published = find(SERVICE_CIDR).await?.unwrap_or_default();
+    if let Value::Array(cidrs) = ServiceCIDR::of(&published).spec().cidrs().json() {
         let cidrs: Vec<_> = cidrs.iter().filter_map(Value::as_str).collect();
         implied.insert(SERVICE_NETWORK.to_owned(), cidrs.join(","));
     } else if find(FIRST_NAMESPACE).await?.is_none() {
@@ -188,7 +196,7 @@ async fn read_with_implied(storage: &Storage) -> Result<(Record, i64, Flags), St
         implied.insert(SERVICE_NETWORK.to_owned(), services);
         implied.insert(POD_NETWORK.to_owned(), text_of(PodNetwork::default().0));
     }
-    Ok((record, revision, implied))
+    Ok((stored, implied))
 }
 
 fn conflicts(record: &Record, given: &Flags) -> impl Iterator<Item = Conflict> {

@@ -22,6 +22,8 @@ use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::known::CoreResource;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verb {
@@ -133,7 +135,7 @@ impl Subject {
     /// The namespace in which access to the object is authorized. As in the API, a Namespace is
     /// within itself.
     pub(crate) fn scope(&self) -> &str {
-        if self.resource == "namespaces" {
+        if CoreResource::parse(&self.resource) == Some(CoreResource::Namespaces) {
             &self.name
         } else {
             &self.namespace
@@ -141,7 +143,7 @@ impl Subject {
     }
 
     pub(crate) fn is_secret(&self) -> bool {
-        self.resource == "secrets"
+        CoreResource::parse(&self.resource) == Some(CoreResource::Secrets)
     }
 }
 

@@ -33,6 +33,8 @@ use self::sandbox::{Sandbox, built_in};
 use self::simulation::Simulation;
 pub use self::tool::Tool;
 use crate::history::delta::{essence, mask};
+use crate::known::KindName;
+use crate::object::AnyObject;
 use crate::secrets;
 
 /// How the objects will be applied.
@@ -109,6 +111,17 @@ pub struct Placement {
     pub node: Option<String>,
 }
 
+/// Who would refuse an object of the input, and why.
+#[derive(Debug, thiserror::Error)]
+enum Refused {
+    /// The API server has refused the dry run, or the tool would not send it.
+    #[error("{0}")]
+    DryRun(String),
+    /// It fails only after the objects before it, as for a quota.
+    #[error(transparent)]
+    Sandbox(#[from] ApiError),
+}
+
 /// `namespace` is for objects that name none.
 ///
 /// # Errors
@@ -164,7 +177,7 @@ async fn forecast(client: &Client, answers: Vec<Answer>, mut plan: Plan) -> kube
                 }
                 plan.objects.push(planned(answer, &result));
             }
-            Err(why) => plan.problems.push(problem(answer, &why)),
+            Err(why) => plan.problems.push(problem(answer, &why.to_string())),
         }
     }
 
@@ -218,7 +231,7 @@ fn without_values(error: kube::Error, given: &[Value]) -> kube::Error {
 }
 
 fn is_secret(object: &Value) -> bool {
-    object["kind"] == "Secret"
+    AnyObject(object).kind_name() == Some(KindName::Secret)
 }
 
 impl Answer {
@@ -268,17 +281,16 @@ fn problem(answer: &Answer, why: &str) -> String {
 }
 
 /// Puts an object into the sandbox. Returns it as it would be stored.
-fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<Value, String> {
+fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<Value, Refused> {
     let namespace = typed::metadata(&answer.given).namespace();
     let known = answer
         .resource
         .as_ref()
         .and_then(|resource| Some((resource, built_in(resource)?)));
 
-    let refused = |error: ApiError| error.message;
     let result = match &answer.result {
         Ok(result) => result,
-        Err(Refusal::Final(why)) => return Err(why.clone()),
+        Err(Refusal::Final(why)) => return Err(Refused::DryRun(why.clone())),
         Err(Refusal::Premature {
             needs,
             is_planned,
@@ -293,16 +305,14 @@ fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<
                 // Go on as if the namespace existed, to find the other problems too.
                 if !sandbox.has_namespace(namespace) {
                     let object = json!({"metadata": {"name": namespace}});
-                    sandbox
-                        .create(&Resource::NAMESPACE, "", object)
-                        .map_err(refused)?;
+                    sandbox.create(&Resource::NAMESPACE, "", object)?;
                 }
             }
 
             if let (Some((resource, _)), None) = (known, &answer.live) {
                 return sandbox
                     .create(resource, namespace, estimate.clone())
-                    .map_err(refused);
+                    .map_err(Refused::Sandbox);
             }
             estimate
         }
@@ -312,9 +322,7 @@ fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<
         && answer.changes()
         && !result.is_null()
     {
-        sandbox
-            .check_quota(kind, answer.live.as_ref(), result)
-            .map_err(refused)?;
+        sandbox.check_quota(kind, answer.live.as_ref(), result)?;
         sandbox.put(resource, result.clone());
     }
     Ok(result.clone())

@@ -296,11 +296,14 @@ impl Startup {
 
     async fn open_webhooks(&self) -> Result<(Chain, Option<TokenWebhookClient>), StartError> {
         let chain = authorizers::connect(&self.config.authorizers).await;
-        let chain = chain.map_err(StartError::Authorizer)?;
+        let chain = chain.map_err(|error| StartError::Authorizer(error.to_string()))?;
 
         let open = |settings| TokenWebhookClient::open(settings, self.config.issuer.clone());
         let tokens = OptionFuture::from(self.config.token_webhook.as_ref().map(open)).await;
-        Ok((chain, tokens.transpose().map_err(StartError::TokenWebhook)?))
+        let tokens = tokens
+            .transpose()
+            .map_err(|error| StartError::TokenWebhook(error.to_string()))?;
+        Ok((chain, tokens))
     }
 
     async fn open_pki(&self) -> Result<Arc<ClusterPki>, PkiError> {

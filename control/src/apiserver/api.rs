@@ -46,7 +46,7 @@ pub(crate) use self::definitions::definition_kind;
 use self::journal::Journal;
 pub(crate) use self::lists::{Items, List, Undecryptable};
 pub(crate) use self::past::Listed;
-pub(crate) use self::webhooks::{Timeout, Webhooks};
+pub(crate) use self::webhooks::{CallError, Timeout, Webhooks};
 pub(crate) use self::writes::{Removed, WriteOptions};
 use super::conversion::Converter;
 use super::watch_cache::WatchCache;
@@ -186,20 +186,24 @@ impl Api {
         &self.inner.ranges
     }
 
-    /// Reads an object from the store, or if `cached` from the watch cache.
-    pub(crate) async fn get(&self, key: ObjectKey<'_>, cached: bool) -> Result<Value, ApiError> {
-        if cached {
-            let cache = self.inner.caches.cache(key.kind);
-            cache.wait_ready().await?;
-            match cache.get(&key.cache_key()) {
-                Some(entry) => return Ok(entry.object()),
-                // It exists, and the store tells what is wrong with it.
-                None if cache.unreadable(key.namespace).contains(&key.cache_key()) => {}
-                None => return Err(key.not_found()),
-            }
-        }
-
+    /// Reads an object from the store.
+    pub(crate) async fn get(&self, key: ObjectKey<'_>) -> Result<Value, ApiError> {
         Ok(self.read(key).await?.0)
+    }
+
+    /// Reads an object from the watch cache.
+    pub(crate) async fn get_cached(&self, key: ObjectKey<'_>) -> Result<Value, ApiError> {
+        let cache = self.inner.caches.cache(key.kind);
+        cache.wait_ready().await?;
+
+        match cache.get(&key.cache_key()) {
+            Some(entry) => Ok(entry.object()),
+            // It exists, and the store tells what is wrong with it.
+            None if cache.unreadable(key.namespace).contains(&key.cache_key()) => {
+                self.get(key).await
+            }
+            None => Err(key.not_found()),
+        }
     }
 
     /// Reads an object from the store, encoded as it is served. A cache that has this very revision

@@ -14,7 +14,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
-use super::review_webhook::ReviewWebhook;
+use super::review_webhook::{KubeconfigError, ReviewWebhook};
 use crate::limits;
 
 pub(crate) type Chain = Vec<Authorizer<WebhookClient>>;
@@ -43,7 +43,7 @@ struct Cached {
 ///
 /// # Errors
 /// Which file is unusable, and why.
-pub(crate) async fn connect(authorizers: &[Authorizer]) -> Result<Chain, String> {
+pub(crate) async fn connect(authorizers: &[Authorizer]) -> Result<Chain, KubeconfigError> {
     let mut chain = Vec::new();
     for authorizer in authorizers {
         chain.push(match authorizer {

@@ -27,7 +27,7 @@ use kontiki_rules::backoff::Backoff;
 use kontiki_rules::ingress;
 use kontiki_rules::parts::{Disabled, Part};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{self, networking_v1, rbac_v1};
+use kontiki_schema::typed::{self, core_v1, networking_v1, rbac_v1};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -242,7 +242,10 @@ async fn create_dns_service(api: &Api) -> Result<(), ApiError> {
         // Another Service has the address, or the range is too small. Agents find the Service by
         // its name.
         Err(error) if error.code == 422 => {
-            service["spec"]["clusterIP"] = "".into();
+            core_v1::Service::edit(&mut service)
+                .spec()
+                .cluster_ip()
+                .set("");
             create_if_absent(api, services, Some("kube-system"), service).await
         }
         result => result,
@@ -289,10 +292,12 @@ pub(super) async fn create_service_cidr(api: &Api) -> Result<(), ApiError> {
         let mut new = old.clone();
         let status = networking_v1::ServiceCIDR::of(old).status();
         if status.conditions().is_empty() {
-            new["status"] = json!({"conditions": [{
+            let ready = json!({
                 "type": "Ready", "status": "True", "reason": "", "lastTransitionTime": ctx.now,
                 "message": "Kubernetes default Service CIDR is ready",
-            }]});
+            });
+            let mut cidr = networking_v1::ServiceCIDR::edit(&mut new);
+            cidr.status().create().conditions().set_items([ready]);
         }
         Ok(new)
     };
@@ -339,10 +344,7 @@ async fn reconcile_role(api: &Api, default: defaults::Default) -> Result<(), Api
     let cached = cache_key(namespace.unwrap_or_default(), name);
     let Some(stored) = api.cache(kind).get(&cached) else {
         let object = with_restriction_of_discovery(api, default.object);
-        return match api.create(kind, namespace, object, &options).await {
-            Err(error) if error.reason != "AlreadyExists" => Err(error),
-            _ => Ok(()),
-        };
+        return create_unless_taken(api, kind, namespace, object).await;
     };
 
     let stored = stored.object();
@@ -382,7 +384,8 @@ fn with_default_rules(stored: &Value, default: &Value) -> Value {
 
     let mut role = stored.clone();
     if is_updated(stored) && !missing.is_empty() {
-        role["rules"] = rules.iter().chain(missing).cloned().collect();
+        let all = rules.iter().chain(missing).cloned();
+        rbac_v1::Role::edit(&mut role).rules().set_items(all);
     }
     role
 }
@@ -412,11 +415,21 @@ async fn create_if_absent(
     let key = ObjectKey::new(kind, namespace, typed::metadata(&object).name());
 
     // Read first: creating an existing Service fails because of its cluster IP, not its name.
-    match api.get(key, false).await {
+    match api.get(key).await {
         Err(error) if error.code == 404 => {}
         found => return found.map(drop),
     }
 
+    create_unless_taken(api, kind, namespace, object).await
+}
+
+/// Another server may create the same object at the same time.
+async fn create_unless_taken(
+    api: &Api,
+    kind: &Arc<Kind>,
+    namespace: Option<&str>,
+    object: Value,
+) -> Result<(), ApiError> {
     match api
         .create(kind, namespace, object, &WriteOptions::of(system()))
         .await

@@ -11,8 +11,9 @@ use kontiki_kinds::catalog::json_fields::{set_meta, text};
 use kontiki_schema::stored::parse;
 use serde_json::Value;
 
-use super::api::Webhooks;
+use super::api::{CallError, Webhooks};
 use super::watch_cache::{Entry, complete, encode};
+use crate::object::{AnyObject, copy_metadata_field};
 use crate::storage::encryption::Encryption;
 use crate::storage::{StoreFailure, Stored};
 use crate::{clock, limits};
@@ -23,6 +24,17 @@ pub(crate) struct Converter {
     /// Set once there is a server, whose connections they use.
     webhooks: Arc<OnceLock<Arc<dyn Webhooks>>>,
     encryption: Encryption,
+}
+
+/// Why a webhook has not converted objects. The text continues a sentence about the webhook.
+#[derive(Debug, thiserror::Error)]
+enum WebhookError {
+    #[error("failed: the server is starting")]
+    Starting,
+    #[error("failed: {0}")]
+    Call(#[from] CallError),
+    #[error("{0}")]
+    InvalidAnswer(String),
 }
 
 impl Converter {
@@ -102,7 +114,7 @@ impl Converter {
             None => self.encode(kind, object).await?,
         };
         if let Some(mut read) = self.decode_plain(kind, &encoded, 0).await? {
-            keep_resource_version(&mut read, object);
+            copy_metadata_field(object, &mut read, "resourceVersion");
             *object = read;
         }
         Ok(())
@@ -166,7 +178,7 @@ impl Converter {
             .map(CustomResource::stored_api_version);
         self.encryption.is_stale(kind, stored)
             || current.is_some_and(|current| {
-                object().is_some_and(|object| object["apiVersion"] != current)
+                object().is_some_and(|object| AnyObject(&object).api_version() != Some(current))
             })
     }
 
@@ -209,7 +221,7 @@ impl Converter {
 
         from.strategy.convert_to_storage(&mut new);
         let mut new = complete(to, new, 0);
-        keep_resource_version(&mut new, object);
+        copy_metadata_field(object, &mut new, "resourceVersion");
         Ok(new)
     }
 
@@ -262,11 +274,8 @@ impl Converter {
         webhook: &ConversionWebhook,
         api_version: &str,
         objects: &[&Value],
-    ) -> Result<Vec<Value>, String> {
-        let webhooks = self
-            .webhooks
-            .get()
-            .ok_or("failed: the server is starting")?;
+    ) -> Result<Vec<Value>, WebhookError> {
+        let webhooks = self.webhooks.get().ok_or(WebhookError::Starting)?;
 
         let uid = clock::new_uid();
         let review = webhook.review(&uid, api_version, objects);
@@ -276,15 +285,11 @@ impl Converter {
                 &review,
                 limits::CONVERSION_TIMEOUT.into(),
             )
-            .await;
-        let answer = answer.map_err(|why| format!("failed: {why}"))?;
-        webhook.converted(&uid, api_version, objects, answer)
+            .await?;
+        webhook
+            .converted(&uid, api_version, objects, answer)
+            .map_err(WebhookError::InvalidAnswer)
     }
-}
-
-fn keep_resource_version(new: &mut Value, old: &Value) {
-    let version = old["metadata"].get("resourceVersion").cloned();
-    set_meta(new, "resourceVersion", version);
 }
 
 fn webhook(kind: &Kind) -> Option<&ConversionWebhook> {

@@ -78,6 +78,7 @@ use super::revocation::Revocations;
 use super::token_webhook::TokenWebhookClient;
 use crate::apiserver::pace::Announcer;
 use crate::history::Restoration;
+use crate::known::CoreResource;
 
 /// The client end of a connection.
 #[derive(Clone, Debug)]
@@ -223,7 +224,7 @@ impl Call {
     /// All controllers wait for the list of Secrets, and delete nothing because it lacks one. So
     /// the cluster keeps running after a restore without their key.
     fn undecryptable(&self, kind: &Kind) -> Undecryptable {
-        let is_of_secrets = kind.group.is_empty() && kind.resource == "secrets";
+        let is_of_secrets = CoreResource::of(kind) == Some(CoreResource::Secrets);
         if is_of_secrets && self.credentials.is_none() {
             Undecryptable::Omit
         } else {

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::api::{Api, ObjectKey};
 use crate::clock;
 use crate::limits::{IDENTITY_CHECK_INTERVAL, IDENTITY_RETRY_INTERVAL};
+use crate::object::AnyObject;
 use crate::storage::{StoreFailure, Written};
 
 /// A recovery deletes it, which starts an epoch and needs no space in the store.
@@ -183,8 +184,8 @@ impl Follower {
 
     async fn namespace_uid(&self) -> Result<Option<String>, ApiError> {
         let key = ObjectKey::core("namespaces", None, "kube-system");
-        match self.api.get(key, false).await {
-            Ok(namespace) => Ok(namespace["metadata"]["uid"].as_str().map(str::to_owned)),
+        match self.api.get(key).await {
+            Ok(namespace) => Ok(AnyObject(&namespace).uid().as_str().map(str::to_owned)),
             Err(error) if error.code == 404 => Ok(None),
             Err(error) => Err(error),
         }

@@ -12,18 +12,44 @@ use kontiki_kinds::catalog::custom::conditions;
 use kontiki_kinds::catalog::{self, Catalog, Context, Kind, Target};
 use kontiki_schema::status::{ApiError, qualified_resource};
 use kontiki_schema::typed::{apiextensions_v1, metadata, storagemigration_v1};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::api::{Api, ObjectKey, definition_kind};
 use super::background::{contained, reconcile_while_leading, written_by};
+use super::conditions::ConditionStatus;
 use crate::storage::Precondition;
 use crate::{clock, limits};
 
 const MANAGER: &str = "storage-version-migrator-controller";
 /// The condition of a CustomResourceDefinition.
 const MIGRATING: &str = "StorageMigrating";
+
+/// How far a migration has come, as the condition [`MIGRATING`] shows it.
+#[derive(Clone, Copy)]
+enum Progress {
+    Running,
+    Succeeded,
+    Failed,
+}
+
+impl Progress {
+    fn status(self) -> ConditionStatus {
+        match self {
+            Self::Running => ConditionStatus::True,
+            Self::Succeeded | Self::Failed => ConditionStatus::False,
+        }
+    }
+
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Running => "MigrationRunning",
+            Self::Succeeded => "MigrationSucceeded",
+            Self::Failed => "MigrationFailed",
+        }
+    }
+}
 
 /// Runs until `shutdown`.
 pub(crate) async fn run(api: Api, leadership: watch::Receiver<bool>, shutdown: CancellationToken) {
@@ -98,7 +124,12 @@ impl<'a> Migration<'a> {
             }
             let status = storagemigration_v1::StorageVersionMigration::of(object).status();
             if status.resource_version().is_empty() {
-                object["status"]["resourceVersion"] = revision.to_string().into();
+                let mut migration = storagemigration_v1::StorageVersionMigration::edit(object);
+                migration
+                    .status()
+                    .create()
+                    .resource_version()
+                    .set(revision.to_string());
             }
         })
         .await?;
@@ -137,9 +168,7 @@ impl<'a> Migration<'a> {
         self.custom_kind().await?;
         let name = metadata(&self.object).name();
         let begun = self
-            .edit_definition(&|old, ctx| {
-                Ok(with_migrating(old, "True", "MigrationRunning", name, ctx))
-            })
+            .edit_definition(&|old, ctx| Ok(with_migrating(old, Progress::Running, name, ctx)))
             .await?;
         let begun = metadata(&begun);
 
@@ -157,7 +186,7 @@ impl<'a> Migration<'a> {
         if let Err(error) = self.rewrite_all(&kind, Some(&unchanged)).await {
             if is_permanent(&error) {
                 self.edit_definition(&|old, ctx| {
-                    Ok(with_migrating(old, "False", "MigrationFailed", name, ctx))
+                    Ok(with_migrating(old, Progress::Failed, name, ctx))
                 })
                 .await?;
             }
@@ -176,8 +205,11 @@ impl<'a> Migration<'a> {
                 .spec()
                 .versions();
             let stored = versions.iter().filter(|version| version.storage());
-            let mut new = with_migrating(old, "False", "MigrationSucceeded", name, ctx);
-            new["status"]["storedVersions"] = stored.map(|version| json!(version.name())).collect();
+            let mut new = with_migrating(old, Progress::Succeeded, name, ctx);
+            apiextensions_v1::CustomResourceDefinition::edit(&mut new)
+                .status()
+                .stored_versions()
+                .set_items(stored.map(|version| version.name()));
             Ok(new)
         })
         .await
@@ -217,7 +249,7 @@ impl<'a> Migration<'a> {
         let prefix = format!("/registry/{}/", kind.storage_prefix);
         let mut start = prefix.clone();
         loop {
-            self.check_pending(&self.api.get(self.key(), true).await?)?;
+            self.check_pending(&self.api.get_cached(self.key()).await?)?;
             let page = self
                 .api
                 .storage()
@@ -280,23 +312,29 @@ impl<'a> Migration<'a> {
     }
 }
 
-fn with_migrating(
-    definition: &Value,
-    status: &str,
-    reason: &str,
-    migration: &str,
-    ctx: &Context,
-) -> Value {
+fn with_migrating(definition: &Value, progress: Progress, migration: &str, ctx: &Context) -> Value {
     let mut new = definition.clone();
     let message = format!("See the StorageVersionMigration {migration}");
-    conditions::set(&mut new, MIGRATING, status, reason, &message, &ctx.now);
+    let status = progress.status().name();
+    conditions::set(
+        &mut new,
+        MIGRATING,
+        status,
+        progress.reason(),
+        &message,
+        &ctx.now,
+    );
 
-    let mut all = new["status"]["conditions"]
-        .as_array_mut()
-        .into_iter()
-        .flatten();
-    if let Some(condition) = all.find(|condition| condition["type"] == MIGRATING) {
-        condition["observedGeneration"] = metadata(definition).generation().into();
+    let mut edited = apiextensions_v1::CustomResourceDefinition::edit(&mut new);
+    if let Some(mut condition) = edited
+        .status()
+        .conditions()
+        .iter_mut()
+        .find(|condition| condition.view().type_() == MIGRATING)
+    {
+        condition
+            .observed_generation()
+            .set(metadata(definition).generation());
     }
     new
 }

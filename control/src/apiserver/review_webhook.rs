@@ -2,7 +2,7 @@
 //! API server.
 
 use std::error::Error;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use http::header::{ACCEPT, CONTENT_TYPE};
@@ -26,13 +26,22 @@ pub(crate) struct ReviewWebhook {
     pub(super) path: PathAndQuery,
 }
 
+/// A webhook's kubeconfig is unusable.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {cause}", path.display())]
+pub(crate) struct KubeconfigError {
+    path: PathBuf,
+    cause: Box<dyn Error + Send + Sync>,
+}
+
 impl ReviewWebhook {
-    /// # Errors
-    /// The name of the file, and why it is unusable.
-    pub(crate) async fn open(kubeconfig: &Path) -> Result<Self, String> {
+    pub(crate) async fn open(kubeconfig: &Path) -> Result<Self, KubeconfigError> {
         Self::read(kubeconfig)
             .await
-            .map_err(|error| format!("{}: {error}", kubeconfig.display()))
+            .map_err(|cause| KubeconfigError {
+                path: kubeconfig.to_owned(),
+                cause,
+            })
     }
 
     async fn read(kubeconfig: &Path) -> Result<Self, Box<dyn Error + Send + Sync>> {

@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
 
-use super::review_webhook::ReviewWebhook;
+use super::review_webhook::{KubeconfigError, ReviewWebhook};
 use crate::limits;
 
 pub(crate) struct TokenWebhookClient {
@@ -38,7 +38,10 @@ struct Cached {
 impl TokenWebhookClient {
     /// # Errors
     /// Why the kubeconfig is unusable.
-    pub(crate) async fn open(settings: &TokenWebhook, issuer: Issuer) -> Result<Self, String> {
+    pub(crate) async fn open(
+        settings: &TokenWebhook,
+        issuer: Issuer,
+    ) -> Result<Self, KubeconfigError> {
         Ok(Self::new(
             settings.clone(),
             issuer,

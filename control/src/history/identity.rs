@@ -8,10 +8,12 @@ use kontiki_informers::volumes::BOUND_BY_CONTROLLER;
 use kontiki_kinds::catalog::Claim;
 use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_schema::apply::{owners, read_last_applied};
-use kontiki_schema::typed::{self, batch_v1, core_v1};
+use kontiki_schema::typed::{self, batch_v1, core_v1, meta_v1};
 use serde_json::Value;
 
 use super::delta::remove;
+use crate::known::{ManagerOperation, ReclaimPolicy, ServiceType};
+use crate::object::{AnyObject, copy_metadata_field};
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
@@ -48,6 +50,7 @@ impl Volume {
     pub(crate) fn of(volume: &Value, claim: &Value, uid: &str, may_patch: bool) -> Self {
         let spec = core_v1::PersistentVolume::of(volume).spec();
         let claim = typed::metadata(claim);
+        let policy = ReclaimPolicy::parse(spec.persistent_volume_reclaim_policy());
         let holder = spec.claim_ref();
         let has_name = (holder.namespace(), holder.name()) == (claim.namespace(), claim.name());
 
@@ -57,7 +60,7 @@ impl Volume {
             Self::Available
         } else if has_name
             && (uid.is_empty() || holder.uid() == uid)
-            && spec.persistent_volume_reclaim_policy() == "Retain"
+            && policy == Some(ReclaimPolicy::Retain)
         {
             Self::Retained { may_patch }
         } else {
@@ -104,25 +107,15 @@ pub(crate) fn prepare_creation(
         "services" => prepare_service(object, &around.taken),
         "secrets" => prepare_token(object, around.account.as_deref()).into_iter().collect(),
         "persistentvolumes" => {
-            forget(object, &["/spec/claimRef/uid", "/spec/claimRef/resourceVersion"]);
+            prepare_volume(object);
             fixed("If the volume's data was deleted, it does not come back.")
         }
         "pods" => {
-            // Without a manager, it was the scheduler that chose the node.
-            if owners(object, &["spec", "nodeName"]).is_empty() {
-                forget(object, &["/spec/nodeName"]);
-            }
-            forget(object, &["/spec/ephemeralContainers", "/spec/priority"]);
+            prepare_pod(object);
             fixed("The pod starts anew, without its address, its logs and the files of its containers.")
         }
         "jobs.batch" => {
-            // The generated selector and labels contain the old uid.
-            if batch_v1::Job::of(object).spec().manual_selector() != Some(true) {
-                forget(object, &["/spec/selector"]);
-                for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
-                    retain(object, labels, |key| !key.ends_with("controller-uid"));
-                }
-            }
+            prepare_job(object);
             fixed("The Job runs again from the start.")
         }
         "deployments.apps" | "daemonsets.apps" => {
@@ -137,7 +130,7 @@ pub(crate) fn prepare_creation(
         "serviceaccounts" => fixed("Its old tokens stay invalid: restart the pods that still have one."),
         "certificatesigningrequests.certificates.k8s.io" => fixed("It has to be approved again."),
         "nodes" => {
-            forget(object, &["/spec/podCIDR", "/spec/podCIDRs"]);
+            prepare_node(object);
             fixed("Its agent stays locked out until it joins again.")
         }
         _ if is_custom(resource) => {
@@ -152,7 +145,7 @@ pub(crate) fn prepare_creation(
 /// Prepares the update of `present`, a new object of the same name, which keeps what belongs to it.
 pub(crate) fn prepare_replacement(resource: &str, object: &mut Value, present: &Value) {
     for field in ["ownerReferences", "finalizers"] {
-        set_meta(object, field, present["metadata"].get(field).cloned());
+        copy_metadata_field(present, object, field);
     }
 
     let assigned: &[&str] = match resource {
@@ -165,9 +158,9 @@ pub(crate) fn prepare_replacement(resource: &str, object: &mut Value, present: &
         _ => &[],
     };
     for field in assigned {
-        match present["spec"].get(field) {
+        match AnyObject(present).spec().get(field) {
             Some(value) => object["spec"][field] = value.clone(),
-            None => forget(object, &[&format!("/spec/{field}")]),
+            None => drop(remove(object, &format!("/spec/{field}"))),
         }
     }
 
@@ -203,7 +196,7 @@ fn relink_owners(object: &mut Value, uids: &[Option<String>]) -> Vec<String> {
         match uid {
             Some(uid) => {
                 let mut owner = owner.json().clone();
-                owner["uid"] = uid.as_str().into();
+                meta_v1::OwnerReference::edit(&mut owner).uid().set(uid);
                 kept.push(owner);
             }
             None => caveats.push(format!(
@@ -229,7 +222,7 @@ fn keep_own_finalizers(object: &mut Value) {
         .managed_fields()
         .iter()
         .filter(|entry| {
-            entry.operation() == "Apply"
+            ManagerOperation::parse(entry.operation()) == Some(ManagerOperation::Apply)
                 || entry.manager().starts_with("kubectl")
                 || entry.manager() == "helm"
         });
@@ -249,6 +242,42 @@ fn keep_own_finalizers(object: &mut Value) {
     set_meta(object, "finalizers", (!own.is_empty()).then(|| own.into()));
 }
 
+fn prepare_volume(volume: &mut Value) {
+    let mut volume = core_v1::PersistentVolume::edit(volume);
+    volume.spec().claim_ref().uid().remove();
+    volume.spec().claim_ref().resource_version().remove();
+}
+
+fn prepare_pod(pod: &mut Value) {
+    // Without a manager, it was the scheduler that chose the node.
+    let was_scheduled = owners(pod, &["spec", "nodeName"]).is_empty();
+
+    let mut pod = core_v1::Pod::edit(pod);
+    if was_scheduled {
+        pod.spec().node_name().remove();
+    }
+    pod.spec().ephemeral_containers().remove();
+    pod.spec().priority().remove();
+}
+
+/// The generated selector and labels contain the old uid.
+fn prepare_job(job: &mut Value) {
+    if batch_v1::Job::of(job).spec().manual_selector() == Some(true) {
+        return;
+    }
+
+    batch_v1::Job::edit(job).spec().selector().remove();
+    for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
+        retain(job, labels, |key| !key.ends_with("controller-uid"));
+    }
+}
+
+fn prepare_node(node: &mut Value) {
+    let mut node = core_v1::Node::edit(node);
+    node.spec().pod_cidr().remove();
+    node.spec().pod_cidrs().remove();
+}
+
 fn prepare_claim(claim: &mut Value, volume: Volume) -> String {
     let spec = core_v1::PersistentVolumeClaim::of(claim).spec();
     let name = spec.volume_name().to_owned();
@@ -261,7 +290,10 @@ fn prepare_claim(claim: &mut Value, volume: Volume) -> String {
         !is_binding_annotation(key) || (keeps_name && key == BOUND_BY_CONTROLLER)
     });
     if !keeps_name {
-        forget(claim, &["/spec/volumeName"]);
+        core_v1::PersistentVolumeClaim::edit(claim)
+            .spec()
+            .volume_name()
+            .remove();
         return "The volume's data does not come back: the claim is bound anew, to a new \
          volume or to any free one that fits."
             .to_owned();
@@ -291,27 +323,28 @@ fn is_binding_annotation(key: &str) -> bool {
 }
 
 fn prepare_service(service: &mut Value, taken: &[Claim]) -> Vec<String> {
+    let mut service = core_v1::Service::edit(service);
+    let mut spec = service.spec();
+
     let mut caveats = Vec::new();
     for claim in taken {
         match claim {
             Claim::ClusterIp(address) => {
-                forget(service, &["/spec/clusterIP", "/spec/clusterIPs"]);
+                spec.cluster_ip().remove();
+                spec.cluster_ips().remove();
                 caveats.push(format!(
                     "The Service gets a new cluster IP: another has {address} now."
                 ));
             }
             Claim::NodePort(number) => {
-                let spec = core_v1::Service::of(service).spec();
-                if spec.health_check_node_port() == *number {
-                    forget(service, &["/spec/healthCheckNodePort"]);
+                if spec.view().health_check_node_port() == *number {
+                    spec.health_check_node_port().remove();
                 }
-                let ports = service["spec"]["ports"]
-                    .as_array_mut()
-                    .into_iter()
-                    .flatten();
-                ports
-                    .filter(|port| core_v1::ServicePort::of(port).node_port() == *number)
-                    .for_each(|port| forget(port, &["/nodePort"]));
+                for mut port in spec.ports().iter_mut() {
+                    if port.view().node_port() == *number {
+                        port.node_port().remove();
+                    }
+                }
                 caveats.push(format!(
                     "The Service gets a new node port: another has {number} now."
                 ));
@@ -320,7 +353,7 @@ fn prepare_service(service: &mut Value, taken: &[Claim]) -> Vec<String> {
         }
     }
 
-    if core_v1::Service::of(service).spec().type_() == "LoadBalancer" {
+    if ServiceType::parse(spec.view().type_()) == Some(ServiceType::LoadBalancer) {
         caveats.push("Its load balancer may get another address.".to_owned());
     }
     caveats
@@ -333,8 +366,9 @@ fn prepare_token(secret: &mut Value, account: Option<&str>) -> Option<String> {
         return None;
     }
 
-    retain(secret, "/metadata/annotations", |key| key != ACCOUNT_UID);
-    retain(secret, "/data", |key| key != "token");
+    let mut secret = core_v1::Secret::edit(secret);
+    secret.metadata().annotations().entry(ACCOUNT_UID).remove();
+    secret.data().entry("token").remove();
     Some(match account {
         Some(_) => {
             "It gets a new token: the old one was for the deleted ServiceAccount.".to_owned()
@@ -347,12 +381,6 @@ fn is_custom(resource: &str) -> bool {
     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
     let mut built_in = kontiki_kinds::catalog::kinds().iter();
     !built_in.any(|kind| kind.resource == plural && kind.group == group)
-}
-
-fn forget(object: &mut Value, pointers: &[&str]) {
-    for pointer in pointers {
-        remove(object, pointer);
-    }
 }
 
 fn retain(object: &mut Value, pointer: &str, keeps: impl Fn(&str) -> bool) {

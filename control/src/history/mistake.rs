@@ -11,6 +11,7 @@ use kontiki_schema::typed::{self, core_v1};
 use super::record::{Pool, RecordKey};
 use super::restore::{deletion_start, standing};
 use super::{Change, Mistake, Subject, Verb};
+use crate::known::KindName;
 
 const NAMESPACES: &str = "namespaces";
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
@@ -60,6 +61,14 @@ pub(crate) struct Selected<'a> {
     pub versions: Result<Vec<i64>, &'static str>,
 }
 
+/// The contents of a namespace or a definition cannot come back before it is gone.
+#[derive(Debug, thiserror::Error)]
+#[error("{kind} {name} is still being deleted; try again once it is gone")]
+pub(crate) struct StillDeleting {
+    kind: String,
+    name: String,
+}
+
 /// From the request to delete an object until it is gone.
 #[derive(Clone, Copy)]
 struct Deletion<'a> {
@@ -73,19 +82,19 @@ pub(crate) fn may_matter(record: &RecordKey) -> bool {
     record.pool != Pool::Owned || DATA.contains(&record.subject.resource.as_str())
 }
 
-/// The objects in the order of their restoration. `Err` if it is too early.
+/// The objects in the order of their restoration.
 pub(crate) fn select<'a>(
     mistake: &Mistake,
     histories: &'a Histories,
-) -> Result<Vec<Selected<'a>>, String> {
+) -> Result<Vec<Selected<'a>>, StillDeleting> {
     let deletions = consequences(mistake, histories);
     let is_pending =
         |deletion: &&Deletion<'_>| deletion.end.is_none() && is_container(&deletion.start.subject);
     if let Some(Deletion { start, .. }) = deletions.values().find(is_pending) {
-        return Err(format!(
-            "{} {} is still being deleted; try again once it is gone",
-            start.write.kind, start.subject.name
-        ));
+        return Err(StillDeleting {
+            kind: start.write.kind.clone(),
+            name: start.subject.name.clone(),
+        });
     }
 
     let mut selected = Vec::new();
@@ -164,7 +173,7 @@ fn comes_back_by_itself(end: &Change) -> bool {
         _ => metadata
             .owner_references()
             .iter()
-            .any(|owner| owner.kind() == "Pod"),
+            .any(|owner| KindName::parse(owner.kind()) == Some(KindName::Pod)),
     }
 }
 

@@ -12,6 +12,7 @@ use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::{Subject, Verb, is_component};
+use crate::known::CoreResource;
 use crate::limits;
 
 pub(crate) const PREFIX: &str = "/kontiki/history/1/";
@@ -30,7 +31,7 @@ impl Pool {
     pub(crate) const ALL: [Self; 3] = [Self::Owned, Self::Secrets, Self::Others];
 
     pub(crate) fn of(kind: &Kind, object: &Value) -> Self {
-        if kind.group.is_empty() && kind.resource == "secrets" {
+        if CoreResource::of(kind) == Some(CoreResource::Secrets) {
             Self::Secrets
         } else if typed::metadata(object)
             .owner_references()
@@ -79,6 +80,14 @@ pub(crate) struct RecordKey {
     pub subject: Subject,
 }
 
+/// The start of a key. A trim reads this of all keys, so it does not allocate.
+struct KeyStart<'a> {
+    pool: Pool,
+    unix_us: u64,
+    size: usize,
+    rest: &'a str,
+}
+
 impl RecordKey {
     pub(crate) fn encode(&self) -> String {
         let Subject {
@@ -93,7 +102,12 @@ impl RecordKey {
     }
 
     pub(crate) fn decode(key: &[u8]) -> Option<Self> {
-        let (pool, unix_us, size, rest) = Self::decode_start(key)?;
+        let KeyStart {
+            pool,
+            unix_us,
+            size,
+            rest,
+        } = KeyStart::decode(key)?;
         let mut parts = rest.splitn(4, '/');
         let is_automatic = parts.next()? == "auto";
         let [resource, namespace, name] =
@@ -111,21 +125,21 @@ impl RecordKey {
             },
         })
     }
+}
 
-    /// The pool, time and size, and the rest of the key. A trim reads these of all keys, so this
-    /// does not allocate.
-    fn decode_start(key: &[u8]) -> Option<(Pool, u64, usize, &str)> {
+impl<'a> KeyStart<'a> {
+    fn decode(key: &'a [u8]) -> Option<Self> {
         let key = str::from_utf8(key).ok()?;
         let (pool, rest) = Pool::ALL
             .into_iter()
             .find_map(|pool| Some((pool, key.strip_prefix(pool.prefix())?)))?;
         let mut parts = rest.splitn(3, '/');
-        Some((
+        Some(Self {
             pool,
-            parts.next()?.parse().ok()?,
-            parts.next()?.parse().ok()?,
-            parts.next()?,
-        ))
+            unix_us: parts.next()?.parse().ok()?,
+            size: parts.next()?.parse().ok()?,
+            rest: parts.next()?,
+        })
     }
 }
 
@@ -142,7 +156,7 @@ pub(crate) fn last_expired<K: AsRef<[u8]>>(
 ) -> Option<&K> {
     let mut total = 0_usize;
     keys.iter().rev().find(|key| {
-        let Some((_, unix_us, size, _)) = RecordKey::decode_start(key.as_ref()) else {
+        let Some(KeyStart { unix_us, size, .. }) = KeyStart::decode(key.as_ref()) else {
             return false;
         };
         total = total.saturating_add(weight(size));

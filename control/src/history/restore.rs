@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::delta::{DERIVED_ANNOTATIONS, essence, is_in_effect, revert};
 use super::{Change, Point, Verb, Write};
+use crate::object::{AnyObject, copy_metadata_field, edit_metadata};
 
 /// Why an earlier version of an object cannot be had.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +60,7 @@ fn preceding(left: Option<Value>, change: &Change) -> Result<Option<Value>, Rest
         (Verb::Created, _) => Ok(None),
         (Verb::Deleted, _) => Ok(Some(before.clone())),
         (Verb::Updated | Verb::Deleting, None) => Err(RestoreError::UnrecordedDeletion),
-        (_, Some(left)) if left["apiVersion"] != **api_version => {
+        (_, Some(left)) if AnyObject(&left).api_version() != Some(api_version) => {
             Err(RestoreError::OtherApiVersion {
                 version,
                 api_version: api_version.clone(),
@@ -242,15 +242,12 @@ pub(crate) fn standing(changes: &[Change]) -> Vec<&Change> {
 /// The body of the update that turns `live` into a past version. What the history leaves out stays
 /// as it is.
 pub(crate) fn update_of(live: &Value, mut past: Value) -> Value {
-    set_meta(
-        &mut past,
-        "resourceVersion",
-        live["metadata"].get("resourceVersion").cloned(),
-    );
+    copy_metadata_field(live, &mut past, "resourceVersion");
 
     for key in DERIVED_ANNOTATIONS {
         if let Some(value) = typed::metadata(live).annotations().get(key) {
-            past["metadata"]["annotations"][key] = value.into();
+            let mut metadata = edit_metadata(&mut past);
+            metadata.annotations().create().entry(key).set(value);
         }
     }
     if let Some(status) = live.get("status") {

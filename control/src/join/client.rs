@@ -31,6 +31,7 @@ use self::messages::{
 use crate::cluster_settings::Flags;
 use crate::join::JoinToken;
 use crate::limits::{JOIN_TIMEOUT, REQUEST_BODY_SIZE_MAX};
+use crate::object::ErrorBody;
 
 /// Default port of API servers.
 pub const API_PORT: u16 = 6443;
@@ -264,7 +265,7 @@ async fn send<T: DeserializeOwned>(
     }
 
     let said = serde_json::from_slice::<Value>(&body).ok();
-    let message = said.and_then(|status| status["message"].as_str().map(str::to_owned));
+    let message = said.and_then(|status| ErrorBody(&status).message().map(str::to_owned));
     Err(match message {
         Some(message) => JoinError::Refused {
             code: status.as_u16(),

@@ -13,6 +13,7 @@ use super::Plan;
 use super::dry_run::{Answer, get};
 use super::sandbox::{self, Sandbox};
 use crate::clock;
+use crate::known::KindName;
 
 /// What a copy has.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -165,7 +166,7 @@ async fn copy_namespace(
         for object in list(client, &resource.path(namespace)).await? {
             // Without nodes, their controller would delete them all.
             let mut owners = typed::metadata(&object).owner_references().iter();
-            if !owners.any(|owner| owner.kind() == "DaemonSet") {
+            if !owners.any(|owner| KindName::parse(owner.kind()) == Some(KindName::DaemonSet)) {
                 sandbox.put(&resource, object);
             }
         }

@@ -7,10 +7,10 @@ use http::header::CONTENT_TYPE;
 use kontiki_informers::resource::Resource;
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::catalog::custom::KnownDefinitions;
-use kontiki_kinds::catalog::json_fields::{items, set_meta, text};
+use kontiki_kinds::catalog::json_fields::{set_meta, text};
 use kontiki_schema::apply::{Writer, apply, taken_over, without_managed_fields};
 use kontiki_schema::patch::{self, Versions};
-use kontiki_schema::typed::{self, apiextensions_v1};
+use kontiki_schema::typed::{self, Items, apiextensions_v1};
 use kube::Client;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
@@ -20,8 +20,10 @@ use super::request::{Applier, Request, Verb};
 use super::sandbox::built_in;
 use super::{helm, title_of};
 use crate::history::delta::essence;
+use crate::known::KindName;
+use crate::object::AnyObject;
+use crate::views::views;
 
-const DEFINITION: &str = "CustomResourceDefinition";
 /// Kinds that admission looks up by name.
 const LOOKED_UP: [&str; 5] = [
     "ServiceAccount",
@@ -62,12 +64,51 @@ pub(super) enum Refusal {
     },
 }
 
+/// An object that a refused one refers to.
+struct Missing {
+    needs: String,
+    /// Whether the input has it.
+    is_planned: bool,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PlannedObject {
+    kind: String,
+    name: String,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupKind {
+    group: String,
+    kind: String,
+}
+
+/// What the server does about unknown fields.
+#[derive(Clone, Copy)]
+enum FieldValidation {
+    Strict,
+    Ignore,
+}
+
+views! {
+    /// The discovery document of a group-version.
+    ResourceList {
+        resources "/resources": Items<'a, ServedResource<'a>>,
+    }
+
+    ServedResource {
+        name "/name": &'a str,
+        kind "/kind": Option<&'a str>,
+        namespaced "/namespaced": bool,
+    }
+}
+
 pub(super) struct DryRun<'a> {
     client: &'a Client,
-    /// Kinds and names in the input.
-    planned: BTreeSet<(String, String)>,
-    /// Groups and kinds whose definitions the input creates or changes.
-    defined: BTreeSet<(String, String)>,
+    /// The objects of the input.
+    planned: BTreeSet<PlannedObject>,
+    /// The kinds whose definitions the input creates or changes.
+    defined: BTreeSet<GroupKind>,
     /// The discovery documents, by API version.
     discovery: HashMap<String, Value>,
     pub notes: Vec<String>,
@@ -87,9 +128,10 @@ impl Located {
 
 impl<'a> DryRun<'a> {
     pub(super) fn new(client: &'a Client, objects: &[Value]) -> Self {
-        let planned = objects
-            .iter()
-            .map(|object| pair(object, "/kind", "/metadata/name"));
+        let planned = objects.iter().map(|object| PlannedObject {
+            kind: text(object, "/kind").to_owned(),
+            name: typed::metadata(object).name().to_owned(),
+        });
         Self {
             client,
             planned: planned.collect(),
@@ -155,15 +197,15 @@ impl<'a> DryRun<'a> {
             self.discovery.insert(path.clone(), listed);
         }
 
-        let mut served = items(&self.discovery[&path], "/resources").iter();
+        let mut served = ResourceList(&self.discovery[&path]).resources().iter();
         Ok(served
-            .find(|one| one["kind"] == kind && !text(one, "/name").contains('/'))
+            .find(|one| one.kind() == Some(kind) && !one.name().contains('/'))
             .map(|one| Resource {
                 group: group.to_owned().into(),
                 version: version.to_owned().into(),
                 kind: kind.to_owned().into(),
-                plural: text(one, "/name").to_owned().into(),
-                namespaced: one["namespaced"] == true,
+                plural: one.name().to_owned().into(),
+                namespaced: one.namespaced(),
             }))
     }
 
@@ -178,12 +220,14 @@ impl<'a> DryRun<'a> {
         let Located { given, live, .. } = &located;
         let is_same = |result: &Value| {
             live.as_ref()
-                .is_some_and(|live| live["spec"] == result["spec"])
+                .is_some_and(|live| AnyObject(live).spec() == AnyObject(result).spec())
         };
         if is_definition(given) && !result.as_ref().is_ok_and(is_same) {
             let spec = apiextensions_v1::CustomResourceDefinition::of(given).spec();
-            self.defined
-                .insert((spec.group().to_owned(), spec.names().kind().to_owned()));
+            self.defined.insert(GroupKind {
+                group: spec.group().to_owned(),
+                kind: spec.names().kind().to_owned(),
+            });
         }
         Ok(located.answered(applier, result))
     }
@@ -209,9 +253,13 @@ impl<'a> DryRun<'a> {
         applier: &Applier,
     ) -> kube::Result<Result<Value, Refusal>> {
         let Located { given, live, .. } = located;
-        let (api_version, kind) = pair(given, "/apiVersion", "/kind");
+        let api_version = text(given, "/apiVersion");
+        let kind = text(given, "/kind");
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
-        let is_redefined = self.defined.contains(&(group.to_owned(), kind.clone()));
+        let is_redefined = self.defined.contains(&GroupKind {
+            group: group.to_owned(),
+            kind: kind.to_owned(),
+        });
         let undefined = |estimate| Refusal::Premature {
             needs: format!("the new definition of {kind}"),
             is_planned: true,
@@ -264,7 +312,7 @@ impl<'a> DryRun<'a> {
         let is_of_schema = matches!(status.code, 400 | 422 | 500);
         Ok(Err(
             match self.missing(status.code, &status.message, given) {
-                Some((needs, is_planned)) => Refusal::Premature {
+                Some(Missing { needs, is_planned }) => Refusal::Premature {
                     needs,
                     is_planned,
                     estimate,
@@ -288,7 +336,9 @@ impl<'a> DryRun<'a> {
         request: &Request,
     ) -> kube::Result<Value> {
         let Located { given, live, .. } = located;
-        let written = self.write(resource, given, request, "Strict").await;
+        let written = self
+            .write(resource, given, request, FieldValidation::Strict)
+            .await;
 
         match (applier, written, live) {
             // Helm 3 only prints the server's warning.
@@ -303,7 +353,8 @@ impl<'a> DryRun<'a> {
                     "{}: Helm goes on despite {unknown}",
                     title_of(given)
                 ));
-                self.write(resource, given, request, "Ignore").await
+                self.write(resource, given, request, FieldValidation::Ignore)
+                    .await
             }
             (Applier::ServerSide { .. }, Ok(first), Some(live)) => {
                 match self.reapplied(resource, &first, request).await {
@@ -334,7 +385,10 @@ impl<'a> DryRun<'a> {
             manager: request.manager.clone(),
         };
 
-        match self.write(resource, given, &merge, "Ignore").await {
+        match self
+            .write(resource, given, &merge, FieldValidation::Ignore)
+            .await
+        {
             // kubectl only warns, and its first apply stands.
             Err(kube::Error::Api(status)) if is_verdict(status.code) => {
                 self.notes.push(format!(
@@ -409,46 +463,53 @@ impl<'a> DryRun<'a> {
         resource: &Resource,
         object: &Value,
         request: &Request,
-        validation: &str,
+        validation: FieldValidation,
     ) -> kube::Result<Value> {
-        let options = format!("&dryRun=All&fieldValidation={validation}");
-        write(self.client, resource, object, request, &options).await
+        let options = match validation {
+            FieldValidation::Strict => "&dryRun=All&fieldValidation=Strict",
+            FieldValidation::Ignore => "&dryRun=All&fieldValidation=Ignore",
+        };
+        write(self.client, resource, object, request, options).await
     }
 
     /// What a refused object lacks, and whether the input has it. A dry run cannot see the objects
     /// before it, and only the message tells whether that was the reason.
-    fn missing(&self, code: u16, message: &str, given: &Value) -> Option<(String, bool)> {
+    fn missing(&self, code: u16, message: &str, given: &Value) -> Option<Missing> {
         let namespace = typed::metadata(given).namespace();
         if code == 404 && message == format!("namespaces {namespace:?} not found") {
-            let is_planned = self
-                .planned
-                .contains(&("Namespace".to_owned(), namespace.to_owned()));
-            return Some((format!("the namespace {namespace}"), is_planned));
+            let is_planned = self.planned.contains(&PlannedObject {
+                kind: "Namespace".to_owned(),
+                name: namespace.to_owned(),
+            });
+            return Some(Missing {
+                needs: format!("the namespace {namespace}"),
+                is_planned,
+            });
         }
 
         let lowered = message.to_lowercase();
         let is_absence = lowered.contains("not found") || lowered.contains("was found");
-        let (kind, name) = self.planned.iter().find(|(kind, name)| {
-            LOOKED_UP.contains(&kind.as_str())
-                && is_absence
-                && lowered.contains(&kind.to_lowercase())
-                && message.contains(name)
-        })?;
-        Some((format!("the {kind} {name}"), true))
+        let PlannedObject { kind, name } =
+            self.planned.iter().find(|PlannedObject { kind, name }| {
+                LOOKED_UP.contains(&kind.as_str())
+                    && is_absence
+                    && lowered.contains(&kind.to_lowercase())
+                    && message.contains(name)
+            })?;
+        Some(Missing {
+            needs: format!("the {kind} {name}"),
+            is_planned: true,
+        })
     }
 }
 
 pub(super) fn is_definition(object: &Value) -> bool {
-    object["kind"] == DEFINITION
+    AnyObject(object).kind_name() == Some(KindName::CustomResourceDefinition)
 }
 
 /// Whether the server has judged the request, rather than failed to.
 fn is_verdict(code: u16) -> bool {
     !matches!(code, 401 | 429 | 503 | 504)
-}
-
-fn pair(object: &Value, one: &str, other: &str) -> (String, String) {
-    (text(object, one).to_owned(), text(object, other).to_owned())
 }
 
 fn collection(resource: &Resource, object: &Value) -> String {

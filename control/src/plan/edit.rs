@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::dry_run::{self, DryRun};
 use super::request::Applier;
 use super::{Plan, forecast, tool};
+use crate::object::edit_metadata;
 
 /// An object as an editor showed it, and as the user has left it. Both have the same name.
 #[derive(Clone, Debug)]
@@ -53,7 +54,9 @@ impl Edit {
             return Ok(());
         };
 
-        request.body["metadata"]["resourceVersion"] = resource_version.into();
+        edit_metadata(&mut request.body)
+            .resource_version()
+            .set(resource_version);
         let options = "&fieldValidation=Strict";
         dry_run::write(client, resource, &self.edited, &request, options).await?;
         Ok(())

@@ -12,6 +12,8 @@ use serde_json::Value;
 
 use super::dry_run::{encoded, get};
 use crate::limits;
+use crate::object::AnyObject;
+use crate::views::views;
 
 pub(super) const MANAGER: &str = "helm";
 
@@ -50,6 +52,27 @@ pub(super) struct Release {
     pub is_pending: bool,
 }
 
+/// The object in which Helm keeps one revision of a release.
+struct Record {
+    driver: Driver,
+    object: Value,
+}
+
+/// Helm keeps its records in Secrets, or on request in ConfigMaps.
+#[derive(Clone, Copy, PartialEq)]
+enum Driver {
+    Secret,
+    ConfigMap,
+}
+
+views! {
+    /// The content of a [`Record`].
+    Revision {
+        manifest "/manifest": &'a str,
+        apply_method "/apply_method": &'a str,
+    }
+}
+
 /// The state of a revision, from the label `status` of Helm's record.
 #[derive(PartialEq)]
 enum Status {
@@ -62,7 +85,7 @@ enum Status {
 }
 
 impl Status {
-    fn of(record: &Value) -> Self {
+    fn of(record: &Record) -> Self {
         match label(record, "status") {
             "deployed" => Self::Deployed,
             "uninstalled" => Self::Uninstalled,
@@ -72,8 +95,8 @@ impl Status {
     }
 }
 
-fn label<'a>(record: &'a Value, key: &str) -> &'a str {
-    let labels = typed::metadata(record).labels();
+fn label<'a>(record: &'a Record, key: &str) -> &'a str {
+    let labels = typed::metadata(&record.object).labels();
     labels.get(key).unwrap_or_default()
 }
 
@@ -101,12 +124,12 @@ impl Release {
         self.exists = true;
         self.is_pending = Status::of(last) == Status::Pending;
         if let Some(last) = open(last) {
-            self.is_server_side = last["apply_method"] == "ssa";
+            self.is_server_side = Revision(&last).apply_method() == "ssa";
         }
 
         self.manifest = open(deployed.unwrap_or(last)).and_then(|release| {
             let documents =
-                yaml::documents::<Value>(text(&release, "/manifest").as_bytes()).ok()?;
+                yaml::documents::<Value>(Revision(&release).manifest().as_bytes()).ok()?;
             let objects = documents.into_iter().flat_map(|(_, it)| flattened(it));
             Some(objects.collect())
         });
@@ -147,7 +170,9 @@ impl Release {
             (own, _) => own,
         };
 
-        (group(last), &last["kind"], old.name()) == (group(given), &given["kind"], new.name())
+        group(last) == group(given)
+            && last["kind"] == given["kind"]
+            && old.name() == new.name()
             && (new.namespace().is_empty() || new.namespace() == namespace)
     }
 
@@ -204,31 +229,32 @@ fn listed(object: &Value, annotation: &str) -> impl Iterator<Item = String> {
         .map(|word| word.trim().to_lowercase())
 }
 
-/// One for each revision, with the kind set. Helm keeps them in Secrets, or on request in ConfigMaps.
-async fn records(client: &Client, release: &ReleaseName) -> kube::Result<Vec<Value>> {
+/// One for each revision.
+async fn records(client: &Client, release: &ReleaseName) -> kube::Result<Vec<Record>> {
     let selector = encoded(&format!("owner=helm,name={}", release.name));
-    for (kind, plural) in [("Secret", "secrets"), ("ConfigMap", "configmaps")] {
+    for (driver, plural) in [
+        (Driver::Secret, "secrets"),
+        (Driver::ConfigMap, "configmaps"),
+    ] {
         let namespace = encoded(&release.namespace);
         let path = format!("/api/v1/namespaces/{namespace}/{plural}?labelSelector={selector}");
-        let mut records = match get::<Value>(client, &path).await {
+        let objects = match get::<Value>(client, &path).await {
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403) => continue,
             listed => items(&listed?, "/items").to_vec(),
         };
 
-        if !records.is_empty() {
-            for record in &mut records {
-                record["kind"] = kind.into();
-            }
-            return Ok(records);
+        if !objects.is_empty() {
+            let record = |object| Record { driver, object };
+            return Ok(objects.into_iter().map(record).collect());
         }
     }
     Ok(Vec::new())
 }
 
 /// A release is JSON, in gzip, in base64; a Secret adds its own base64.
-fn open(record: &Value) -> Option<Value> {
-    let mut packed = bytes::decode(text(record, "/data/release")).ok()?;
-    if record["kind"] == "Secret" {
+fn open(record: &Record) -> Option<Value> {
+    let mut packed = bytes::decode(text(&record.object, "/data/release")).ok()?;
+    if record.driver == Driver::Secret {
         packed = bytes::decode(str::from_utf8(&packed).ok()?).ok()?;
     }
 
@@ -239,11 +265,10 @@ fn open(record: &Value) -> Option<Value> {
 }
 
 fn flattened(document: Value) -> Vec<Value> {
+    let items = AnyObject(&document).items();
     match text(&document, "/kind") {
         "" => Vec::new(),
-        kind if kind.ends_with("List") && document["items"].is_array() => {
-            items(&document, "/items").to_vec()
-        }
+        kind if kind.ends_with("List") && items.json().is_array() => items.as_slice().to_vec(),
         _ => vec![document],
     }
 }

@@ -33,6 +33,7 @@ use serde_json::Value;
 
 use self::read_back::{harm_to_custom, refusal_of_update};
 use super::sandbox::{Sandbox, resource_of};
+use crate::known::KindName;
 
 const GARBAGE_COLLECTOR: &str = "generic-garbage-collector";
 /// A key is reconciled at most this often. A controller needs a few rounds to reach its deletions.
@@ -93,9 +94,10 @@ impl Rehearsal {
         let mut kinds = catalog::kinds().iter();
         let built_in =
             kinds.find(|kind| kind.group == group && kind.resource == plural && kind.is_stored());
+        let kind_name = built_in.and_then(|kind| KindName::parse(&kind.kind));
         let resource = match built_in {
             // Events expire within an hour, and are most of a store.
-            Some(kind) if kind.kind == "Event" => return,
+            _ if kind_name == Some(KindName::Event) => return,
             Some(kind) => resource_of(kind),
             None => custom_resource(group, plural, object),
         };
@@ -103,14 +105,14 @@ impl Rehearsal {
         if let Some(refusal) = built_in.and_then(|kind| refusal_of_update(kind, object)) {
             self.note(Harm::Frozen, refusal);
         }
-        if built_in.is_some_and(|kind| kind.kind == "CustomResourceDefinition") {
+        if kind_name == Some(KindName::CustomResourceDefinition) {
             let name = typed::metadata(object).name();
             self.definitions.insert(name, 1, &object.to_string().into());
         }
 
         if is_cached(&resource) {
             self.sandbox.put(&resource, object.clone());
-        } else if let Ok(metadata) = ObjectMeta::deserialize(&object["metadata"]) {
+        } else if let Ok(metadata) = ObjectMeta::deserialize(typed::metadata(object).json()) {
             let needed = ObjectMeta {
                 annotations: None,
                 managed_fields: None,

@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 
 use super::copy::Scope;
 use crate::clock;
+use crate::object::{AnyObject, edit_metadata};
 
 /// Kinds whose changes can create or delete pods.
 pub(super) const WORKLOADS: [Resource; 8] = [
@@ -287,8 +288,9 @@ impl Sandbox {
 
         let mut new = old.clone();
         json_patch::merge(&mut new, patch);
-        if new["spec"] != old["spec"] {
-            new["metadata"]["generation"] = (typed::metadata(&old).generation() + 1).into();
+        if AnyObject(&new).spec() != AnyObject(&old).spec() {
+            let generation = typed::metadata(&old).generation() + 1;
+            edit_metadata(&mut new).generation().set(generation);
         }
         if new != old {
             self.put(&target.resource, new);

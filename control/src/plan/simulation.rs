@@ -17,26 +17,43 @@ use kontiki_informers::resource::{Key, Resource, Target};
 use kontiki_informers::{object, pods};
 use kontiki_scheduler::decide::{Decision, schedule};
 use kontiki_scheduler::preempt::{Preemption, preempt};
+use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
 use serde_json::{Value, json};
 
 use super::copy::Scope;
 use super::sandbox::Sandbox;
 use super::{Placement, Plan, Workload, title};
+use crate::known::KindName;
 use crate::limits;
 
 /// The node of a new pod, for a user who may not read nodes. No real name has a space.
 const UNKNOWN_NODE: &str = "some node";
 
-/// The index of a controller, and a key of it.
-type Work = (usize, Key);
+/// One key for one controller to reconcile.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Work {
+    /// An index into [`Simulation::controllers`].
+    controller: usize,
+    key: Key,
+}
+
+/// A controller cannot create an object.
+#[derive(Debug, thiserror::Error)]
+#[error("{owner}: a {kind} would be refused: {why}")]
+struct RefusedCreation {
+    /// The title of the workload that needs the object.
+    owner: String,
+    kind: String,
+    why: Box<ApiError>,
+}
 
 pub(super) struct Simulation<'a> {
     sandbox: &'a mut Sandbox,
     controllers: Vec<Box<dyn Controller>>,
     queue: BTreeSet<Work>,
     /// Work whose last attempt was refused, with the problem.
-    refused: BTreeMap<Work, String>,
+    refused: BTreeMap<Work, RefusedCreation>,
     /// New pods that wait for the scheduler, and those for which it has found no node.
     pending: BTreeSet<Key>,
     unschedulable: BTreeMap<Key, String>,
@@ -130,7 +147,8 @@ impl<'a> Simulation<'a> {
             plan.problems
                 .push(format!("{owner}: {count} {pods} would not fit: {why}"));
         }
-        plan.problems.extend(self.refused.into_values());
+        plan.problems
+            .extend(self.refused.values().map(ToString::to_string));
         plan.workloads = self.workloads.into_values().collect();
     }
 
@@ -165,16 +183,19 @@ impl<'a> Simulation<'a> {
             for (index, controller) in self.controllers.iter().enumerate() {
                 let mut keys = Vec::new();
                 controller.affected(&self.sandbox.cluster, &changed, &mut keys);
-                self.queue.extend(keys.into_iter().map(|key| (index, key)));
+                self.queue.extend(keys.into_iter().map(|key| Work {
+                    controller: index,
+                    key,
+                }));
             }
         }
     }
 
     fn reconcile(&mut self, work: Work) {
         self.steps += 1;
-        let plan = self.controllers[work.0].reconcile(
+        let plan = self.controllers[work.controller].reconcile(
             &self.sandbox.cluster,
-            &work.1,
+            &work.key,
             &Attempt::default(),
             self.sandbox.now,
         );
@@ -197,7 +218,7 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    fn apply(&mut self, action: &Action) -> Result<(), String> {
+    fn apply(&mut self, action: &Action) -> Result<(), RefusedCreation> {
         match action {
             Action::Create {
                 resource,
@@ -219,8 +240,12 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
-    /// The error names the workload that is refused the object.
-    fn create(&mut self, resource: &Resource, namespace: &str, new: &Value) -> Result<(), String> {
+    fn create(
+        &mut self,
+        resource: &Resource,
+        namespace: &str,
+        new: &Value,
+    ) -> Result<(), RefusedCreation> {
         let metadata = typed::metadata(new);
         let target = Target::new(resource.clone(), namespace, metadata.name());
         if self.sandbox.get(&target).is_some() {
@@ -234,8 +259,11 @@ impl<'a> Simulation<'a> {
             Some(owner) => self.top_owner(owner.kind(), namespace, owner.name()),
             None => namespace.to_owned(),
         };
-        let kind = &resource.kind;
-        Err(format!("{owner}: a {kind} would be refused: {why}"))
+        Err(RefusedCreation {
+            owner,
+            kind: resource.kind.to_string(),
+            why: Box::new(why),
+        })
     }
 
     /// Returns whether the pod exists in the real cluster.
@@ -263,29 +291,35 @@ impl<'a> Simulation<'a> {
                 .flat_map(|spec| spec.scheduling_gates.iter().flatten())
                 .next()
                 .is_some();
-            let node = match pods::node_name(&pod) {
-                Some(node) => Ok(node.to_owned()),
+            let decision = match pods::node_name(&pod) {
+                Some(node) => Decision::Bind {
+                    node: node.to_owned(),
+                },
                 None if is_gated || !self.sandbox.view.profiles.serves(&pod) => continue,
-                None if self.sandbox.scope == Scope::Namespaces => Ok(UNKNOWN_NODE.to_owned()),
+                None if self.sandbox.scope == Scope::Namespaces => Decision::Bind {
+                    node: UNKNOWN_NODE.to_owned(),
+                },
                 None => self.find_node(&pod),
             };
-            match node {
-                Ok(node) => self.start(&pod, &node),
-                Err(why) => drop(self.unschedulable.insert(pod.key(), why)),
+            match decision {
+                Decision::Bind { node } => self.start(&pod, &node),
+                Decision::Unschedulable { message } => {
+                    drop(self.unschedulable.insert(pod.key(), message))
+                }
             }
         }
     }
 
-    fn find_node(&mut self, pod: &Pod) -> Result<String, String> {
+    fn find_node(&mut self, pod: &Pod) -> Decision {
         // No randomness, so that a plan is repeatable.
-        let message = match schedule(&self.sandbox.view, pod, &mut |_| 0) {
-            Decision::Bind { node } => return Ok(node),
-            Decision::Unschedulable { message } => message,
-        };
+        let decision = schedule(&self.sandbox.view, pod, &mut |_| 0);
+        if let Decision::Bind { .. } = decision {
+            return decision;
+        }
 
         let Preemption::Victims { node, victims } = preempt(&self.sandbox.view, pod, &mut |_| 0)
         else {
-            return Err(message);
+            return decision;
         };
 
         let preemptor = self.owner(pod);
@@ -296,7 +330,7 @@ impl<'a> Simulation<'a> {
                     .push((placement(&victim), preemptor.clone()));
             }
         }
-        Ok(node)
+        Decision::Bind { node }
     }
 
     fn start(&mut self, pod: &Arc<Pod>, node: &str) {
@@ -340,7 +374,9 @@ impl<'a> Simulation<'a> {
         let sets = &self.sandbox.cluster.replica_sets;
         let set = sets.get(&Key::new(namespace, name));
         match set.and_then(|set| set.controller()) {
-            Some(owner) if kind == "ReplicaSet" => title(&owner.kind, namespace, &owner.name),
+            Some(owner) if KindName::parse(kind) == Some(KindName::ReplicaSet) => {
+                title(&owner.kind, namespace, &owner.name)
+            }
             _ => title(kind, namespace, name),
         }
     }

@@ -14,6 +14,8 @@ use super::request::Applier;
 use super::tool::{Choice, Tool, choose};
 use super::{Options, Plan, title_of};
 use crate::history::identity::claims_of;
+use crate::known::{KindName, ManagerOperation};
+use crate::object::AnyObject;
 
 /// Kinds that change how other objects are admitted.
 const ADMITTING: [&str; 7] = [
@@ -157,12 +159,13 @@ async fn releases(
             .filter_map(|(located, _)| located.live.as_ref())
             .flat_map(|live| typed::metadata(live).managed_fields())
             .filter(|entry| entry.manager() == helm::MANAGER)
-            .map(|entry| entry.operation())
+            .map(|entry| ManagerOperation::parse(entry.operation()))
             .collect();
         let suggested = Release {
             name: name.clone(),
             exists: !operations.is_empty(),
-            is_server_side: operations.is_empty() || operations.contains(&"Apply"),
+            is_server_side: operations.is_empty()
+                || operations.contains(&Some(ManagerOperation::Apply)),
             manifest: None,
             is_pending: false,
         };
@@ -293,7 +296,8 @@ fn note_admission(answers: &[Answer], plan: &mut Plan) {
     }
 
     let admitting = answers.iter().filter(|answer| {
-        ADMITTING.iter().any(|kind| answer.given["kind"] == *kind) && answer.changes()
+        let kind = AnyObject(&answer.given).kind();
+        kind.is_some_and(|kind| ADMITTING.contains(&kind)) && answer.changes()
     });
     for answer in admitting {
         plan.note(format!(
@@ -304,7 +308,7 @@ fn note_admission(answers: &[Answer], plan: &mut Plan) {
 }
 
 fn note_allocation(answer: &Answer, plan: &mut Plan) {
-    if answer.given["kind"] != "Service" {
+    if AnyObject(&answer.given).kind_name() != Some(KindName::Service) {
         return;
     }
     let (Some(live), Ok(result)) = (&answer.live, &answer.result) else {

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use kontiki_schema::apply::{LAST_APPLIED, owners};
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, meta_v1};
 use serde_json::Value;
 
 use super::Options;
 use super::helm::{self, ReleaseName};
+use crate::known::ManagerOperation;
 
 /// The field manager of `kubectl apply --server-side`.
 pub(super) const KUBECTL: &str = "kubectl";
@@ -125,8 +126,7 @@ pub(super) fn trace(live: &Value) -> Option<Choice> {
         let all = metadata.managed_fields().iter();
         all.filter(|entry| entry.subresource().is_empty())
     };
-    let applies =
-        |name: &str| entries().any(|entry| entry.manager() == name && entry.operation() == "Apply");
+    let applies = |name: &str| entries().any(|entry| entry.manager() == name && is_apply(&entry));
     let has_annotation = metadata.annotations().contains_key(LAST_APPLIED);
 
     let last_write = |names: &[&str]| {
@@ -151,10 +151,14 @@ pub(super) fn trace(live: &Value) -> Option<Choice> {
 
     // An operator may apply a few fields of an object that is not its own.
     let largest = entries().max_by_key(|entry| entry.fields_v1().to_string().len());
-    match largest.filter(|entry| entry.operation() == "Apply") {
+    match largest.filter(is_apply) {
         Some(entry) => Some(server_side(entry.manager())),
         None => has_annotation.then_some(Choice::ClientSide),
     }
+}
+
+fn is_apply(entry: &meta_v1::ManagedFieldsEntry<'_>) -> bool {
+    ManagerOperation::parse(entry.operation()) == Some(ManagerOperation::Apply)
 }
 
 #[cfg(test)]

@@ -30,8 +30,11 @@ pub(super) async fn publish_authority(api: &Api, pki: &ClusterPki) -> Result<(),
     let key = ObjectKey::core("configmaps", Some("kube-system"), name);
     let edit = |old: &Value, _: &Context| {
         let mut new = old.clone();
-        new["data"]["client-ca-file"] = pki.ca_pem().into();
-        new["data"]["requestheader-client-ca-file"] = pki.proxy_identity().0.into();
+        let mut map = core_v1::ConfigMap::edit(&mut new);
+        let mut data = map.data().create();
+        data.entry("client-ca-file").set(pki.ca_pem());
+        data.entry("requestheader-client-ca-file")
+            .set(pki.proxy_identity().0);
         Ok(new)
     };
     unless_gone(api.modify(key, Target::Main, &options(), edit).await)
@@ -93,7 +96,11 @@ pub(super) async fn move_to_token_key(
         let mut new = old.clone();
         if let Some((former, token)) = token_in(old).zip(reissued(old)) {
             legacy::keep_valid(&mut new, &former);
-            new["data"]["token"] = bytes::encode(token.as_bytes()).into();
+            let mut secret = core_v1::Secret::edit(&mut new);
+            secret
+                .data()
+                .entry("token")
+                .set(bytes::encode(token.as_bytes()));
         }
         Ok(new)
     };

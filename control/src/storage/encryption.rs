@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{Precondition, Stored};
+use crate::known::CoreResource;
 use crate::limits;
 
 /// The first data format that may contain encrypted values.
@@ -88,7 +89,8 @@ impl Keys {
     }
 
     fn is_managed(&self, kind: &Kind) -> bool {
-        kind.group.is_empty() && kind.resource == "secrets" && self.given_providers(kind).is_none()
+        CoreResource::of(kind) == Some(CoreResource::Secrets)
+            && self.given_providers(kind).is_none()
     }
 
     fn writer(&self, kind: &Kind) -> Option<&Key> {

@@ -24,6 +24,7 @@ use super::caches::Caches;
 use super::hooks::Phase;
 use super::{ObjectKey, WriteOptions, core_kind, roles};
 use crate::apiserver::conversion::Converter;
+use crate::apiserver::subresource::Subresource;
 use crate::apiserver::watch_cache::{Entry, WatchCache};
 
 #[derive(Debug)]
@@ -175,7 +176,7 @@ impl Admission {
         }
 
         let issuer = self.issuer.get_or_init(Issuer::default);
-        let completed = (write.subresource == "token")
+        let completed = (Subresource::parse(write.subresource) == Some(Subresource::Token))
             .then(|| token_request::with_audiences_of(issuer, request));
         self.run_validating(
             &phases.validating,

@@ -20,6 +20,7 @@ use serde_json::Value;
 use super::{Api, core_kind};
 use crate::apiserver::watch_cache::index::Index;
 use crate::apiserver::watch_cache::{Entry, WatchCache};
+use crate::known::CoreResource;
 
 pub(crate) const GROUP: &str = "networking.k8s.io";
 /// The label of the IPAddresses that show cluster IPs, and its value.
@@ -60,7 +61,7 @@ impl Index for IpAddresses {
 /// The built-in Services are exempt: a server does not start without them.
 pub(super) fn follows_cidrs(write: &Attributes<'_>) -> bool {
     // Not `is`, because a write of the status allocates too.
-    let is_service = write.kind.group.is_empty() && write.kind.resource == "services";
+    let is_service = CoreResource::of(write.kind) == Some(CoreResource::Services);
     let is_built_in =
         write.user.name == APISERVER && matches!(write.name, "kubernetes" | "kube-dns");
     is_service && (write.old.is_some() || !is_built_in)

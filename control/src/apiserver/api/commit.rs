@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use super::cluster_ips::{self, follows_cidrs};
 use super::fence::{Fence, Reserved};
+use super::preconditions::Attempt;
 use super::recorder::Transaction;
 use super::{Api, ObjectKey, WriteOptions, core_kind};
 use crate::apiserver::watch_cache::WatchCache;
@@ -192,12 +193,12 @@ impl Api {
 
     async fn store(&self, commit: &Commit<'_>, object: &Value) -> Result<Outcome, ApiError> {
         let deadline = Instant::now() + limits::STORE_DEADLINE;
-        let mut is_retry = false;
+        let mut attempt = Attempt::First;
         while Instant::now() < deadline {
-            if let Some(outcome) = self.attempt(commit, object, None, is_retry).await? {
+            if let Some(outcome) = self.attempt(commit, object, None, attempt).await? {
                 return Ok(outcome);
             }
-            is_retry = true;
+            attempt = Attempt::Retry;
         }
         Err(ApiError::too_many_requests(1))
     }
@@ -222,7 +223,7 @@ impl Api {
             ownership::reads(commit.write, requested)
         };
         let mut turn = fence.enter().await;
-        let mut is_retry = false;
+        let mut attempt = Attempt::First;
 
         // Only a leader refuses: what a round has reserved may be counted twice, or never be
         // stored.
@@ -235,13 +236,16 @@ impl Api {
                 token: round.token.clone(),
             };
             let in_flight = turn.follow().await;
-            if let Some(outcome) = self.attempt(commit, &object, Some(held), false).await? {
+            if let Some(outcome) = self
+                .attempt(commit, &object, Some(held), Attempt::First)
+                .await?
+            {
                 return Ok((object, outcome));
             }
             // This must end before leading: a leader waits for all followers of the last round.
             drop(in_flight);
             turn = fence.enter().await;
-            is_retry = true;
+            attempt = Attempt::Retry;
         }
 
         let deadline = Instant::now() + limits::STORE_DEADLINE;
@@ -270,13 +274,13 @@ impl Api {
                 revision,
                 token: round.token.clone(),
             };
-            if let Some(outcome) = self.attempt(commit, &object, Some(taken), is_retry).await? {
+            if let Some(outcome) = self.attempt(commit, &object, Some(taken), attempt).await? {
                 if matches!(outcome, Outcome::Stored(..)) {
                     turn.open(round);
                 }
                 return Ok((object, outcome));
             }
-            is_retry = true;
+            attempt = Attempt::Retry;
         }
         Err(ApiError::too_many_requests(1))
     }
@@ -356,7 +360,7 @@ impl Api {
         commit: &Commit<'_>,
         object: &Value,
         fence: Option<Precondition>,
-        is_retry: bool,
+        attempt: Attempt,
     ) -> Result<Option<Outcome>, ApiError> {
         let Commit {
             key,
@@ -366,7 +370,7 @@ impl Api {
             ..
         } = *commit;
         let mut preconditions: Vec<_> = fence.into_iter().collect();
-        preconditions.extend(self.preconditions(commit, object, is_retry).await?);
+        preconditions.extend(self.preconditions(commit, object, attempt).await?);
 
         if write.dry_run {
             return Ok(Some(Outcome::DryRun));

@@ -14,12 +14,14 @@ use kontiki_kinds::admission::{Attributes, Operation};
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::admissionregistration_v1::{MutatingAdmissionPolicy, MutatingWebhook};
 use serde_json::Value;
 
 use super::WriteOptions;
 use super::admission::Admission;
 use super::hooks::{Hook, Phase};
 use super::webhooks::Invocation;
+use crate::object::AnyObject;
 
 /// What a mutating hook has done with the object.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +57,7 @@ impl Admission {
         }
 
         // Patches count on the fields that Go always writes, such as a container's `resources`.
-        if object["kind"] == write.kind.kind {
+        if AnyObject(object).is_of(write.kind) {
             write.kind.type_ref().complete(object);
         }
 
@@ -312,7 +314,7 @@ impl Admission {
         object: &'a Value,
     ) -> Result<Cow<'a, Value>, ApiError> {
         // A Scale is the same in all versions.
-        if object["kind"] != from.kind {
+        if !AnyObject(object).is_of(from) {
             return Ok(Cow::Borrowed(object));
         }
         Ok(Cow::Owned(self.converter.between(from, to, object).await?))
@@ -321,12 +323,16 @@ impl Admission {
 
 impl Hook {
     fn is_reinvoked(&self) -> bool {
-        let settings = if self.binding.is_some() {
-            &self.own.object["spec"]
-        } else {
-            &self.own.object
+        let own = &self.own.object;
+        let policy = match self.binding {
+            Some(_) => MutatingAdmissionPolicy::of(own)
+                .spec()
+                .reinvocation_policy(),
+            None => MutatingWebhook::of(own)
+                .reinvocation_policy()
+                .unwrap_or_default(),
         };
-        settings["reinvocationPolicy"] == "IfNeeded"
+        policy == "IfNeeded"
     }
 }
 

@@ -13,8 +13,16 @@ use serde_json::Value;
 
 use super::commit::Commit;
 use super::{Api, ObjectKey};
+use crate::known::KindName;
 use crate::limits;
 use crate::storage::Precondition;
+
+/// Whether a write has been tried before.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attempt {
+    First,
+    Retry,
+}
 
 impl Api {
     /// # Errors
@@ -23,23 +31,23 @@ impl Api {
         &self,
         commit: &Commit<'_>,
         object: &Value,
-        is_retry: bool,
+        attempt: Attempt,
     ) -> Result<Vec<Precondition>, ApiError> {
         let Commit { key, options, .. } = *commit;
         let mut preconditions = Vec::new();
 
         // Only a create needs an active namespace.
         if commit.expected == 0 {
-            preconditions.extend(self.require_namespace(key, is_retry).await?);
-            preconditions.extend(self.require_job(commit, object, is_retry).await?);
+            preconditions.extend(self.require_namespace(key, attempt).await?);
+            preconditions.extend(self.require_job(commit, object, attempt).await?);
         }
         if options.requires_claims {
-            preconditions.extend(self.require_claims(key, object, is_retry).await?);
+            preconditions.extend(self.require_claims(key, object, attempt).await?);
         }
         if let Some(version) = options.allocator_epoch {
             let leases = catalog::kind("coordination.k8s.io", "leases");
             let lease = ObjectKey::new(leases, Some(epoch::LEASE_NAMESPACE), epoch::LEASE);
-            preconditions.push(self.require_version(lease, version, is_retry).await?);
+            preconditions.push(self.require_version(lease, version, attempt).await?);
         }
         Ok(preconditions)
     }
@@ -47,7 +55,7 @@ impl Api {
     async fn require_namespace(
         &self,
         key: ObjectKey<'_>,
-        is_retry: bool,
+        attempt: Attempt,
     ) -> Result<Option<Precondition>, ApiError> {
         let Some(namespace) = key.namespace else {
             return Ok(None);
@@ -58,7 +66,7 @@ impl Api {
             check_namespace(key.kind, namespace, key.name, state)
         };
         let namespace = ObjectKey::core("namespaces", None, namespace);
-        self.require(namespace, is_retry, is_active).await
+        self.require(namespace, attempt, is_active).await
     }
 
     /// See [`kontiki_scheduler::REQUIRE_CLAIMS`].
@@ -66,13 +74,13 @@ impl Api {
         &self,
         key: ObjectKey<'_>,
         pod: &Value,
-        is_retry: bool,
+        attempt: Attempt,
     ) -> Result<Vec<Precondition>, ApiError> {
         let mut preconditions = Vec::new();
         for name in binding::claims(pod) {
             let claim = ObjectKey::core("persistentvolumeclaims", key.namespace, &name);
             let is_live = |found: Option<&Value>| binding::check_claim(key.name, &name, found);
-            preconditions.extend(self.require(claim, is_retry, is_live).await?);
+            preconditions.extend(self.require(claim, attempt, is_live).await?);
         }
 
         preconditions.truncate(limits::BINDING_CLAIMS_MAX);
@@ -83,11 +91,13 @@ impl Api {
     async fn require(
         &self,
         key: ObjectKey<'_>,
-        is_retry: bool,
+        attempt: Attempt,
         check: impl Fn(Option<&Value>) -> Result<(), ApiError>,
     ) -> Result<Option<Precondition>, ApiError> {
         let cache = self.inner.caches.cache(key.kind);
-        let cached = cache.get(&key.cache_key()).filter(|_| !is_retry);
+        let cached = cache
+            .get(&key.cache_key())
+            .filter(|_| attempt == Attempt::First);
 
         // The cache may be stale, so only the store can refuse.
         if let Some(entry) = cached {
@@ -109,13 +119,15 @@ impl Api {
         &self,
         commit: &Commit<'_>,
         object: &Value,
-        is_retry: bool,
+        attempt: Attempt,
     ) -> Result<Option<Precondition>, ApiError> {
         let Some(version) = commit.options.job_version else {
             return Ok(None);
         };
         let mut owners = metadata(object).owner_references().iter();
-        let owner = owners.find(|owner| owner.controller() == Some(true) && owner.kind() == "Job");
+        let owner = owners.find(|owner| {
+            owner.controller() == Some(true) && KindName::parse(owner.kind()) == Some(KindName::Job)
+        });
         let Some(owner) = owner else {
             return Ok(None);
         };
@@ -125,16 +137,16 @@ impl Api {
             commit.key.namespace,
             owner.name(),
         );
-        self.require_version(job, version, is_retry).await.map(Some)
+        self.require_version(job, version, attempt).await.map(Some)
     }
 
     async fn require_version(
         &self,
         key: ObjectKey<'_>,
         version: i64,
-        is_retry: bool,
+        attempt: Attempt,
     ) -> Result<Precondition, ApiError> {
-        if is_retry && self.read(key).await?.1 != version {
+        if attempt == Attempt::Retry && self.read(key).await?.1 != version {
             let why = "the object has been modified";
             return Err(ApiError::conflict(
                 &key.kind.group,

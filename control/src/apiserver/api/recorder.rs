@@ -17,6 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::journal::Journal;
 use super::{ObjectKey, WriteOptions};
+use crate::apiserver::conditions::ConditionStatus;
+use crate::apiserver::subresource::Subresource;
 use crate::history::record::{Pool, RecordKey, is_recorded, last_expired, weight};
 use crate::history::{Provenance, Subject, Verb, Write, delta};
 use crate::storage::{Precondition, StoreFailure, Written};
@@ -233,7 +235,7 @@ fn describe<'a>(transaction: &Transaction<'a>, unix_us: u64) -> Option<(Write, &
         (None, _) => Verb::Created,
         (Some(_), None) => Verb::Deleted,
         (Some(old), Some(new)) if is_marked(new) && !is_marked(old) => Verb::Deleting,
-        (Some(_), Some(_)) if options.subresource == "status" => return None,
+        (Some(_), Some(_)) if is_status(&options.subresource) => return None,
         (Some(_), Some(_)) => Verb::Updated,
     };
     if !is_recorded(key.kind, verb, &options.user.name) {
@@ -302,8 +304,12 @@ fn provenance(transaction: &Transaction<'_>) -> Provenance {
 fn managers(object: &Value) -> impl Iterator<Item = &Value> {
     let entries = typed::metadata(object).managed_fields().iter();
     entries
-        .filter(|entry| entry.subresource() != "status")
+        .filter(|entry| !is_status(entry.subresource()))
         .map(|entry| entry.json())
+}
+
+fn is_status(subresource: &str) -> bool {
+    Subresource::parse(subresource) == Some(Subresource::Status)
 }
 
 fn is_finished(group: &str, resource: &str, object: &Value) -> bool {
@@ -321,7 +327,7 @@ fn is_finished(group: &str, resource: &str, object: &Value) -> bool {
                 .iter()
                 .any(|condition| {
                     matches!(condition.type_(), "Complete" | "Failed")
-                        && condition.status() == "True"
+                        && ConditionStatus::parse(condition.status()) == ConditionStatus::True
                 })
         }
         _ => false,

@@ -11,20 +11,26 @@ use std::sync::Arc;
 
 use kontiki_kinds::catalog::Kind;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use serde_json::{Value, json};
 
+use super::optimistic::Base;
 use super::{Api, ObjectKey};
 use crate::apiserver::watch_cache::check_served;
 use crate::limits;
+use crate::object::edit_metadata;
 use crate::storage::{StoreFailure, Stored};
 
+/// An object that is to be deleted.
+pub(super) struct Deletable {
+    pub base: Base,
+    pub is_readable: bool,
+}
+
 impl Api {
-    /// Reads an object that is to be deleted, and tells whether it is readable. If not even its
-    /// metadata is, the object has only its name.
-    pub(super) async fn read_any(
-        &self,
-        key: ObjectKey<'_>,
-    ) -> Result<(Value, Stored, bool), ApiError> {
+    /// Reads an object that is to be deleted. If not even its metadata are readable, the object has
+    /// only its name.
+    pub(super) async fn read_any(&self, key: ObjectKey<'_>) -> Result<Deletable, ApiError> {
         let stored = self.stored(key).await?;
         let object = match self.inner.converter.decode(key.kind, &stored).await {
             Err(StoreFailure::Undecryptable(_)) => None,
@@ -34,14 +40,13 @@ impl Api {
             .as_ref()
             .is_some_and(|object| check_served(key.kind, &stored, object).is_ok());
 
-        let object = object.filter(|object| object["metadata"]["name"] == key.name).unwrap_or_else(|| {
-            let mut metadata = json!({"name": key.name, "resourceVersion": stored.mod_revision.to_string()});
-            if let Some(namespace) = key.namespace {
-                metadata["namespace"] = namespace.into();
-            }
-            json!({"kind": key.kind.kind, "apiVersion": key.kind.api_version(), "metadata": metadata})
-        });
-        Ok((object, stored, is_readable))
+        let object = object
+            .filter(|object| typed::metadata(object).name() == key.name)
+            .unwrap_or_else(|| placeholder(key, &stored));
+        Ok(Deletable {
+            base: Base::read(object, stored),
+            is_readable,
+        })
     }
 
     /// What a list has to say about the objects that it leaves out.
@@ -87,6 +92,20 @@ impl Api {
         }
         Ok(())
     }
+}
+
+fn placeholder(key: ObjectKey<'_>, stored: &Stored) -> Value {
+    let mut object = json!({"kind": key.kind.kind, "apiVersion": key.kind.api_version()});
+
+    let mut metadata = edit_metadata(&mut object);
+    metadata.name().set(key.name);
+    metadata
+        .resource_version()
+        .set(stored.mod_revision.to_string());
+    if let Some(namespace) = key.namespace {
+        metadata.namespace().set(namespace);
+    }
+    object
 }
 
 fn omissions(kind: &Kind, mut keys: Vec<String>) -> Option<String> {

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use kontiki_http_client::BoxError;
 use kontiki_kinds::admission::dynamic::expressions::Scope;
 use kontiki_kinds::admission::dynamic::fails_closed;
 use kontiki_kinds::admission::dynamic::prepared::Prepared;
-use kontiki_kinds::admission::dynamic::review::{self, Answer, Review};
+use kontiki_kinds::admission::dynamic::review::{self, Review};
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_rules::names;
 use kontiki_schema::json::html_escaped;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::admissionregistration_v1::ValidatingWebhook;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -21,14 +23,26 @@ use crate::apiserver::audit::PATCH_ANNOTATION;
 use crate::clock;
 
 const TIMEOUT_S_DEFAULT: u64 = 10;
-const MUTATION_ANNOTATION: &str = "mutation.webhook.admission.k8s.io";
-const VALIDATION_ANNOTATION: &str = "validating.webhook.admission.k8s.io";
 
 /// Sends reviews to webhooks.
 #[async_trait]
 pub(crate) trait Webhooks: std::fmt::Debug + Send + Sync {
     /// Posts a body to the server of a `clientConfig`, and returns its answer.
-    async fn post(&self, config: &Value, body: &Value, timeout: Timeout) -> Result<Value, String>;
+    async fn post(
+        &self,
+        config: &Value,
+        body: &Value,
+        timeout: Timeout,
+    ) -> Result<Value, CallError>;
+}
+
+/// Why a webhook has given no answer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CallError {
+    #[error("the server is shutting down")]
+    ShuttingDown,
+    #[error("{0}")]
+    Request(BoxError),
 }
 
 /// How long a webhook has for its answer.
@@ -57,6 +71,22 @@ pub(super) struct Invocation<'a> {
     pub round: u8,
     /// Tells the audit annotations of a round apart.
     pub index: usize,
+}
+
+#[derive(Clone, Copy)]
+enum WebhookType {
+    Mutating,
+    Validating,
+}
+
+impl WebhookType {
+    /// The prefix of the audit annotations about its calls.
+    fn annotation(self) -> &'static str {
+        match self {
+            Self::Mutating => "mutation.webhook.admission.k8s.io",
+            Self::Validating => "validating.webhook.admission.k8s.io",
+        }
+    }
 }
 
 /// Why a webhook has not admitted a write.
@@ -93,12 +123,15 @@ impl Invocation<'_> {
     /// # Errors
     /// If it denies the write, or fails and must not be ignored.
     pub(super) async fn mutate(&self, admission: &Admission) -> Result<Option<Value>, ApiError> {
-        let patch = self.call(admission, review::answer).await;
+        let patch = self.call(admission, WebhookType::Mutating).await;
         let changed = patch.and_then(|patch| patch.map_or(Ok(None), |patch| self.apply(&patch)));
 
         let mutated = matches!(changed, Ok(Some(_)));
-        self.record(MUTATION_ANNOTATION, Effect::Mutation { mutated });
-        changed.or_else(|refusal| self.judge(refusal, MUTATION_ANNOTATION).map(|()| None))
+        self.record(
+            WebhookType::Mutating.annotation(),
+            Effect::Mutation { mutated },
+        );
+        changed.or_else(|refusal| self.judge(refusal, WebhookType::Mutating).map(|()| None))
     }
 
     /// Calls a validating webhook.
@@ -106,9 +139,9 @@ impl Invocation<'_> {
     /// # Errors
     /// As [`Self::mutate`].
     pub(super) async fn validate(self, admission: &Admission) -> Result<(), ApiError> {
-        match self.call(admission, review::validating_answer).await {
+        match self.call(admission, WebhookType::Validating).await {
             Ok(_) => Ok(()),
-            Err(refusal) => self.judge(refusal, VALIDATION_ANNOTATION),
+            Err(refusal) => self.judge(refusal, WebhookType::Validating),
         }
     }
 
@@ -116,7 +149,7 @@ impl Invocation<'_> {
     async fn call(
         &self,
         admission: &Admission,
-        read: fn(&Value, &str, &Value) -> Result<Answer, String>,
+        type_: WebhookType,
     ) -> Result<Option<Vec<u8>>, Refusal> {
         let webhook = &self.hook.own.object;
         let write = &self.review.write;
@@ -132,11 +165,17 @@ impl Invocation<'_> {
         // The response must echo this uid.
         let uid = clock::new_uid();
         let body = self.review.body(review::api_version(webhook), &uid);
+        // A mutating webhook has all the fields of a validating one.
+        let config = ValidatingWebhook::of(webhook).client_config().json();
         let response = webhooks
-            .post(&webhook["clientConfig"], &body, self.timeout())
+            .post(config, &body, self.timeout())
             .await
             .map_err(|why| Refusal::Failed(format!("failed to call webhook: {why}")))?;
-        let answer = read(webhook, &uid, &response)
+        let answer = match type_ {
+            WebhookType::Mutating => review::answer(webhook, &uid, &response),
+            WebhookType::Validating => review::validating_answer(webhook, &uid, &response),
+        };
+        let answer = answer
             .map_err(|why| Refusal::Failed(format!("received invalid webhook response: {why}")))?;
 
         write.warnings.extend(answer.warnings);
@@ -154,7 +193,8 @@ impl Invocation<'_> {
 
     /// The webhook is told the request's remaining time, if that is less than its own.
     fn timeout(&self) -> Timeout {
-        let own_s = self.hook.own.object["timeoutSeconds"].as_u64();
+        let own_s = ValidatingWebhook::of(&self.hook.own.object).timeout_seconds();
+        let own_s = own_s.and_then(|seconds| u64::try_from(seconds).ok());
         let own_s = own_s.unwrap_or(TIMEOUT_S_DEFAULT);
         let left_s = self.options.deadline_us.map_or(own_s, |deadline_us| {
             deadline_us
@@ -201,7 +241,7 @@ impl Invocation<'_> {
     }
 
     /// Applies the `failurePolicy`.
-    fn judge(&self, refusal: Refusal, annotation: &str) -> Result<(), ApiError> {
+    fn judge(&self, refusal: Refusal, type_: WebhookType) -> Result<(), ApiError> {
         let name = self.name();
         match refusal {
             Refusal::Denied(error) => Err(error),
@@ -210,7 +250,7 @@ impl Invocation<'_> {
             )),
             Refusal::Failed(why) => {
                 tracing::warn!(webhook = name, why, "ignoring a webhook that failed");
-                self.annotate(&format!("failed-open.{annotation}"), name);
+                self.annotate(&format!("failed-open.{}", type_.annotation()), name);
                 Ok(())
             }
         }

@@ -19,9 +19,12 @@ use super::commit::{Commit, Committed};
 use super::optimistic::Base;
 use super::recorder::Transaction;
 use super::repair::{Stage, merge_owners};
+use super::unreadable::Deletable;
 use super::{Api, ObjectKey};
 use crate::apiserver::revocation::records;
 use crate::history::Restoration;
+use crate::known::CoreResource;
+use crate::object::at_revision;
 use crate::storage::Written;
 use crate::storage::encryption::Sealed;
 use crate::{clock, limits};
@@ -298,7 +301,7 @@ impl Api {
 
             let ctx = clock::context(&options.user);
             let done = match self
-                .plan_update(key, target, options, &mut base, (edit, &ctx))
+                .plan_update(key, target, options, &mut base, edit, &ctx)
                 .await
             {
                 Ok(None) => None,
@@ -326,7 +329,8 @@ impl Api {
         target: Target,
         options: &WriteOptions,
         base: &mut Base,
-        (edit, ctx): (Edit<'_>, &Context),
+        edit: Edit<'_>,
+        ctx: &Context,
     ) -> Result<Option<Update>, ApiError> {
         let kind = key.kind;
         let old = &base.object;
@@ -411,7 +415,7 @@ impl Api {
             return self.unwritten(key, base, Ok(last)).await;
         }
 
-        if key.kind.group.is_empty() && key.kind.resource == "namespaces" {
+        if CoreResource::of(key.kind) == Some(CoreResource::Namespaces) {
             // This is not conditional on the namespace's revision.
             if self.confirm(key, base).await?.is_none() {
                 return Ok(None);
@@ -432,7 +436,7 @@ impl Api {
         options: &WriteOptions,
     ) -> Result<Written, ApiError> {
         let mut preconditions = Vec::new();
-        if key.kind.group.is_empty() && key.kind.resource == "nodes" {
+        if CoreResource::of(key.kind) == Some(CoreResource::Nodes) {
             preconditions.push(records::end_epoch(&self.inner.storage, key.name).await?);
         }
 
@@ -503,12 +507,12 @@ impl Api {
         let mut cached = self.cached_base(key);
         let mut turn = None;
         loop {
-            let (base, is_readable) = match cached.take() {
-                Some(base) => (base, true),
-                None => {
-                    let (old, stored, is_readable) = self.read_any(key).await?;
-                    (Base::read(old, stored), is_readable)
-                }
+            let Deletable { base, is_readable } = match cached.take() {
+                Some(base) => Deletable {
+                    base,
+                    is_readable: true,
+                },
+                None => self.read_any(key).await?,
             };
 
             let planned = self
@@ -584,16 +588,4 @@ impl Api {
         self.inner.recent_writes.record(key, revision);
         at_revision(object, revision)
     }
-}
-
-fn at_revision(mut object: Value, revision: i64) -> Value {
-    set_meta(
-        &mut object,
-        "resourceVersion",
-        Some(revision.to_string().into()),
-    );
-    if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
-        metadata.sort_keys();
-    }
-    object
 }

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_auth::authorization::ResourceRequest;
 use kontiki_kinds::catalog::User;
-use kontiki_schema::typed;
-use serde_json::{Value, json};
+use kontiki_schema::typed::{self, core_v1};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
 
 use super::{Level, PATCH_ANNOTATION, Recording, Stage};
 
@@ -29,6 +30,66 @@ pub struct Event {
     pub annotations: BTreeMap<String, String>,
 }
 
+/// An `Event` of `audit.k8s.io/v1`, as it is logged.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Line<'a> {
+    kind: &'static str,
+    api_version: &'static str,
+    level: Level,
+    #[serde(rename = "auditID", skip_serializing_if = "str::is_empty")]
+    audit_id: &'a str,
+    stage: Stage,
+    #[serde(rename = "requestURI", skip_serializing_if = "str::is_empty")]
+    request_uri: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    verb: &'a str,
+    user: Map<String, Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    impersonated_user: Option<Map<String, Value>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authentication_metadata: Option<AuthenticationMetadata<'a>>,
+    #[serde(rename = "sourceIPs")]
+    source_ips: &'a [String],
+    #[serde(skip_serializing_if = "str::is_empty")]
+    user_agent: &'a str,
+    #[serde(skip_serializing_if = "is_blank")]
+    object_ref: Value,
+    #[serde(skip_serializing_if = "is_blank")]
+    response_status: &'a Value,
+    #[serde(skip_serializing_if = "is_blank")]
+    request_object: Value,
+    #[serde(skip_serializing_if = "is_blank")]
+    response_object: Value,
+    request_received_timestamp: String,
+    stage_timestamp: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    annotations: BTreeMap<String, String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct AuthenticationMetadata<'a> {
+    impersonation_constraint: &'a str,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ObjectReference<'a> {
+    #[serde(skip_serializing_if = "str::is_empty")]
+    resource: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    namespace: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    name: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    api_group: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    api_version: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    subresource: &'a str,
+}
+
 impl Event {
     /// The line of the log, with only those objects that the level allows.
     pub fn line(&self, recording: &Recording, stage: Stage, now: Timestamp) -> Vec<u8> {
@@ -43,25 +104,14 @@ impl Event {
         stage: Stage,
         now: Timestamp,
     ) -> Vec<u8> {
-        let shown = |level: Level, object: &Value| {
-            let mut object = if recording.level >= level {
-                object.clone()
-            } else {
-                Value::Null
-            };
-            if recording.omit_managed_fields {
-                remove_managed_fields(&mut object);
-            }
-            object
-        };
-
         let mut reference = self.object_reference.clone();
         // The path of a create has no name.
-        if reference.is_object()
-            && reference["name"].is_null()
-            && !typed::metadata(&self.request).name().is_empty()
-        {
-            reference["name"] = typed::metadata(&self.request).name().into();
+        let name = typed::metadata(&self.request).name();
+        if !name.is_empty() {
+            // The reference of the core API has this field too.
+            core_v1::ObjectReference::edit(&mut reference)
+                .name()
+                .set_default(name);
         }
 
         // A patch shows parts of the object, which may be a Secret.
@@ -70,53 +120,63 @@ impl Event {
             annotations.retain(|key, _| !key.starts_with(PATCH_ANNOTATION));
         }
 
-        let event = without_empty(json!({
-            "kind": "Event",
-            "apiVersion": "audit.k8s.io/v1",
-            "level": recording.level,
-            "auditID": self.id,
-            "stage": stage,
-            "requestURI": self.uri,
-            "verb": self.verb,
-            "user": self.user.info(),
-            "impersonatedUser": self.impersonated.as_ref().map(User::info),
-            "authenticationMetadata": constraint.map(|name| json!({"impersonationConstraint": name})),
-            "sourceIPs": self.source_ips,
-            "userAgent": self.user_agent,
-            "objectRef": reference,
-            "responseStatus": self.status,
-            "requestObject": shown(Level::Request, &self.request),
-            "responseObject": shown(Level::RequestResponse, &self.response),
-            "requestReceivedTimestamp": format!("{:.6}", self.received),
-            "stageTimestamp": format!("{now:.6}"),
-            "annotations": Some(annotations).filter(|annotations| !annotations.is_empty()),
-        }));
-        format!("{event}\n").into_bytes()
+        let event = Line {
+            kind: "Event",
+            api_version: "audit.k8s.io/v1",
+            level: recording.level,
+            audit_id: &self.id,
+            stage,
+            request_uri: &self.uri,
+            verb: &self.verb,
+            user: self.user.info(),
+            impersonated_user: self.impersonated.as_ref().map(User::info),
+            authentication_metadata: constraint.map(|name| AuthenticationMetadata {
+                impersonation_constraint: name,
+            }),
+            source_ips: &self.source_ips,
+            user_agent: &self.user_agent,
+            object_ref: reference,
+            response_status: &self.status,
+            request_object: shown(recording, Level::Request, &self.request),
+            response_object: shown(recording, Level::RequestResponse, &self.response),
+            request_received_timestamp: format!("{:.6}", self.received),
+            stage_timestamp: format!("{now:.6}"),
+            annotations,
+        };
+
+        let mut line = serde_json::to_vec(&event).expect("an event serializes to JSON");
+        line.push(b'\n');
+        line
     }
 }
 
 /// The `objectRef` of an event.
 pub fn object_reference(request: &ResourceRequest<'_>) -> Value {
-    let ResourceRequest {
-        group,
-        version,
-        resource,
-        subresource,
-        namespace,
-        name,
-        ..
-    } = request;
-    without_empty(json!({
-        "resource": resource, "namespace": namespace, "name": name,
-        "apiGroup": group, "apiVersion": version, "subresource": subresource,
-    }))
+    json!(ObjectReference {
+        resource: request.resource,
+        namespace: request.namespace,
+        name: request.name,
+        api_group: request.group,
+        api_version: request.version,
+        subresource: request.subresource,
+    })
 }
 
-fn without_empty(mut object: Value) -> Value {
-    if let Value::Object(fields) = &mut object {
-        fields.retain(|_, value| !value.is_null() && value != "");
+/// Returns the object as it is logged, or null if the recording is below `level`.
+fn shown(recording: &Recording, level: Level, object: &Value) -> Value {
+    if recording.level < level {
+        return Value::Null;
+    }
+
+    let mut object = object.clone();
+    if recording.omit_managed_fields {
+        remove_managed_fields(&mut object);
     }
     object
+}
+
+fn is_blank(value: &Value) -> bool {
+    value.is_null() || value == ""
 }
 
 fn remove_managed_fields(object: &mut Value) {

@@ -66,9 +66,33 @@ struct Rule {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 struct GroupResources {
-    group: String,
-    resources: Vec<String>,
+    group: NamePattern,
+    resources: Vec<ResourcePattern>,
     resource_names: Vec<String>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(from = "String")]
+enum NamePattern {
+    /// `*`
+    Any,
+    Exactly(String),
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(from = "String")]
+enum ResourcePattern {
+    /// `*`
+    Any,
+    /// `pods`, which does not cover `pods/log`.
+    Resource(String),
+    /// `pods/*`, which also covers `pods`.
+    WithSubresources(String),
+    /// `pods/log` or `*/scale`.
+    Subresource {
+        resource: NamePattern,
+        subresource: String,
+    },
 }
 
 impl Policy {
@@ -174,19 +198,64 @@ impl Rule {
 
 impl GroupResources {
     fn matches(&self, request: &ResourceRequest<'_>) -> bool {
-        let covers = |pattern: &String| match pattern.split_once('/') {
-            None => {
-                pattern == "*" || (pattern == request.resource && request.subresource.is_empty())
-            }
-            Some((resource, "*")) => resource == request.resource,
-            Some((resource, subresource)) => {
-                ["*", request.resource].contains(&resource) && subresource == request.subresource
-            }
-        };
-
-        (self.group == request.group || self.group == "*")
-            && any(&self.resources, covers)
+        self.group.matches(request.group)
+            && any(&self.resources, |pattern| pattern.matches(request))
             && any(&self.resource_names, |name| name == request.name)
+    }
+}
+
+impl NamePattern {
+    fn matches(&self, name: &str) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Exactly(own) => own == name,
+        }
+    }
+}
+
+/// A rule without a group is for the core group.
+impl Default for NamePattern {
+    fn default() -> Self {
+        Self::Exactly(String::new())
+    }
+}
+
+impl From<String> for NamePattern {
+    fn from(text: String) -> Self {
+        match text.as_str() {
+            "*" => Self::Any,
+            _ => Self::Exactly(text),
+        }
+    }
+}
+
+impl ResourcePattern {
+    fn matches(&self, request: &ResourceRequest<'_>) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Resource(resource) => {
+                resource == request.resource && request.subresource.is_empty()
+            }
+            Self::WithSubresources(resource) => resource == request.resource,
+            Self::Subresource {
+                resource,
+                subresource,
+            } => resource.matches(request.resource) && subresource == request.subresource,
+        }
+    }
+}
+
+impl From<String> for ResourcePattern {
+    fn from(text: String) -> Self {
+        match (text.as_str(), text.split_once('/')) {
+            ("*", _) => Self::Any,
+            (_, None) => Self::Resource(text),
+            (_, Some((resource, "*"))) => Self::WithSubresources(resource.to_owned()),
+            (_, Some((resource, subresource))) => Self::Subresource {
+                resource: resource.to_owned().into(),
+                subresource: subresource.to_owned(),
+            },
+        }
     }
 }
 

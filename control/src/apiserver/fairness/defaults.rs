@@ -10,7 +10,7 @@ use kontiki_auth::authentication::user::{
     AUTHENTICATED, CONTROLLER_MANAGER, MASTERS, NODES, SCHEDULER, SERVICE_ACCOUNTS,
 };
 use kontiki_controllers::autoscaler;
-use kontiki_schema::typed::metadata;
+use kontiki_schema::typed::{flowcontrol_v1, metadata};
 use serde_json::{Value, json};
 
 use crate::limits;
@@ -161,7 +161,8 @@ fn schema(name: &str, precedence: i64, level: &str, rule: &Value) -> Value {
         "rules": [rule],
     });
     if level != EXEMPT {
-        spec["distinguisherMethod"] = json!({"type": "ByUser"});
+        let mut spec = flowcontrol_v1::FlowSchemaSpec::edit(&mut spec);
+        spec.distinguisher_method().create().type_().set("ByUser");
     }
     object(name, &spec)
 }

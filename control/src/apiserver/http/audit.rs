@@ -15,7 +15,7 @@ use http::header::{CONTENT_TYPE, HeaderMap};
 use http::request::Parts;
 use http_body_util::BodyExt as _;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_auth::authorization::Attributes;
+use kontiki_auth::authorization::{Attributes, Verb};
 use kontiki_kinds::admission::AuditAnnotations;
 use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
@@ -27,6 +27,7 @@ use super::negotiate::media_type;
 use super::{Exchange, body, seats};
 use crate::apiserver::audit::{AuditLog, Event, Level, Recording, Sink, Stage, object_reference};
 use crate::limits;
+use crate::object::without_type;
 
 /// A request that the policy records.
 pub(super) struct Trail {
@@ -133,8 +134,8 @@ impl Trail {
     /// Copies the body as the handler reads it. The body of a forbidden request is never read.
     pub(super) fn request(self: &Arc<Self>, headers: &HeaderMap, body: Body) -> Body {
         // Only the body of a create has the object's name.
-        let is_needed =
-            self.recording.level >= Level::Request || self.state.lock().event.verb == "create";
+        let is_needed = self.recording.level >= Level::Request
+            || Verb::parse(&self.state.lock().event.verb) == Verb::Create;
         if self.has_objects && is_needed {
             self.capture(headers, body, |state| &mut state.request)
         } else {
@@ -148,14 +149,11 @@ impl Trail {
         response: Response<Body>,
         error: Option<&ApiError>,
     ) -> Response<Body> {
-        let mut status = error.map_or_else(
+        let status = error.map_or_else(
             || json!({"metadata": {}, "code": response.status().as_u16()}),
             ApiError::to_status,
         );
-        if let Value::Object(fields) = &mut status {
-            fields.retain(|field, _| field != "kind" && field != "apiVersion");
-        }
-        self.state.lock().event.status = status;
+        self.state.lock().event.status = without_type(status);
 
         if self.is_long_running {
             self.write(Stage::ResponseStarted);

@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use kontiki_auth::authentication::token::staleness;
 use kontiki_auth::authentication::user::ANONYMOUS;
 use kontiki_auth::authentication::{Credentials, bearer_token};
-use kontiki_auth::authorization::{Attributes, ResourceRequest};
+use kontiki_auth::authorization::{Attributes, ResourceRequest, Verb};
 use kontiki_connections::strangers::Account;
 use kontiki_encodings::duration;
 use kontiki_informers::panics::contained_async;
@@ -31,6 +31,7 @@ use super::negotiate::{self, Encoding};
 use super::route::{ResourcePath, Route, route, verb};
 use super::{Call, HandlerResult, HttpServer, Peer, gzip, protobuf, respond, seats, yaml};
 use crate::apiserver::fairness::Schema;
+use crate::apiserver::subresource::Subresource;
 use crate::join::client::messages;
 use crate::{clock, limits};
 
@@ -38,6 +39,22 @@ use crate::{clock, limits};
 const DECISION: &str = "authorization.k8s.io/decision";
 
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
+
+/// The values of [`DECISION`].
+#[derive(Clone, Copy)]
+enum Verdict {
+    Allow,
+    Forbid,
+}
+
+impl Verdict {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Allow => "allow",
+            Self::Forbid => "forbid",
+        }
+    }
+}
 
 /// The state of a request that outlives its handler, even one that fails or panics.
 pub(crate) struct Exchange {
@@ -136,7 +153,7 @@ impl HttpServer {
             .audit
             .all()
             .get(DECISION)
-            .is_some_and(|decision| decision == "allow");
+            .is_some_and(|decision| decision == Verdict::Allow.name());
         if is_authorized && let Route::Resource(path) = route(uri.path()) {
             self.report_panic(&path).await;
         }
@@ -192,8 +209,11 @@ impl HttpServer {
         let requests = &self.inner.requests;
         let running = match &found {
             Route::Resource(path) => {
-                let labels =
-                    Labels::of_resource(path, attributes.verb(), query.param("dryRun").is_some());
+                let labels = Labels::of_resource(
+                    path,
+                    Verb::parse(attributes.verb()),
+                    query.param("dryRun").is_some(),
+                );
                 let is_long_running = seats::is_long_running(&attributes);
                 requests.start(labels, is_long_running, &|| self.is_served(path))
             }
@@ -332,8 +352,10 @@ impl HttpServer {
             .take_as(schema, &call.user, request)
             .await?;
         let authorized = self.inner.gate.authorize(&call.user, request).await;
-        let decision = authorized.as_ref().map_or("forbid", |()| "allow");
-        call.audit.set(DECISION, decision);
+        let verdict = authorized
+            .as_ref()
+            .map_or(Verdict::Forbid, |()| Verdict::Allow);
+        call.audit.set(DECISION, verdict.name());
         authorized?;
 
         let response = match (self.inner.aggregator.aggregated(found), found) {
@@ -341,7 +363,7 @@ impl HttpServer {
             (None, Route::Resource(path)) => {
                 self.inner
                     .resources
-                    .resource(call, path, request.verb(), body)
+                    .resource(call, path, Verb::parse(request.verb()), body)
                     .await?
             }
             (None, _) => return self.inner.documents.document(&call, found).await,
@@ -359,7 +381,7 @@ impl HttpServer {
     /// any size.
     fn is_own_api(&self, uri: &Uri) -> bool {
         match route(uri.path()) {
-            Route::Resource(path) if path.subresource.as_deref() == Some("proxy") => false,
+            Route::Resource(path) if path.known_subresource() == Some(Subresource::Proxy) => false,
             other => {
                 uri.path().starts_with("/api") && self.inner.aggregator.aggregated(&other).is_none()
             }
@@ -407,10 +429,10 @@ pub(super) fn timeout(parameter: Option<&str>) -> Result<Duration, ApiError> {
 
 fn resource_request<'a>(
     path: &'a ResourcePath,
-    verb: &'a str,
+    verb: Verb,
     fields: Option<&'a FieldSelector>,
 ) -> ResourceRequest<'a> {
-    let is_collection = matches!(verb, "list" | "watch" | "deletecollection");
+    let is_collection = matches!(verb, Verb::List | Verb::Watch | Verb::DeleteCollection);
     let fields = if is_collection { fields } else { None };
     let selected = fields.and_then(|fields| fields.pinned("metadata.name"));
     // A Namespace counts as part of itself, so a role in it can grant access to it.
@@ -420,7 +442,7 @@ fn resource_request<'a>(
     };
 
     ResourceRequest {
-        verb,
+        verb: verb.name(),
         group: &path.group,
         version: &path.version,
         resource: &path.resource,

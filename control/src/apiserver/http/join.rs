@@ -21,7 +21,6 @@ use kontiki_auth::pki::{ClusterPki, PkiError, ServerKeys, fingerprints, pem};
 use kontiki_kinds::catalog::User;
 use kontiki_rules::names;
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::core_v1;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -30,6 +29,7 @@ use super::gate::Gate;
 use super::{HandlerResult, respond};
 use crate::apiserver::api::{Api, ObjectKey};
 use crate::apiserver::bootstrap::SERVERS;
+use crate::apiserver::conditions::NodeCondition;
 use crate::apiserver::revocation::records;
 use crate::cluster_settings::{self, CLUSTER_DOMAIN, DISABLE, Flags, conflict_of_joiner};
 use crate::join::client::messages::{
@@ -301,11 +301,8 @@ impl Joins {
     async fn is_ready(&self, node_name: &str) -> Result<bool, ApiError> {
         let key = ObjectKey::core("nodes", None, node_name);
 
-        match self.api.get(key, false).await {
-            Ok(node) => {
-                let mut conditions = core_v1::Node::of(&node).status().conditions().iter();
-                Ok(conditions.any(|one| one.type_() == "Ready" && one.status() == "True"))
-            }
+        match self.api.get(key).await {
+            Ok(node) => Ok(NodeCondition::Ready.holds_for(&node)),
             Err(error) if error.code == 404 => Ok(false),
             Err(error) => Err(error),
         }

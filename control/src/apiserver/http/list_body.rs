@@ -19,6 +19,7 @@ use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, StatusCode, Version};
 use kontiki_kinds::catalog::Kind;
 use kontiki_schema::status::ApiError;
+use serde::Serialize;
 use serde_json::json;
 
 use self::encoder::Encoder;
@@ -33,6 +34,16 @@ use crate::limits;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IsStreamed;
 
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ListMeta<'a> {
+    resource_version: String,
+    #[serde(rename = "continue", skip_serializing_if = "Option::is_none")]
+    continue_token: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remaining_item_count: Option<usize>,
+}
+
 /// A list in the requested format.
 pub(super) async fn response(
     call: &Call,
@@ -40,13 +51,12 @@ pub(super) async fn response(
     list: List,
     format: Format,
 ) -> HandlerResult {
-    let mut metadata = json!({"resourceVersion": list.revision.to_string()});
-    if let Some(continue_token) = &list.continue_token {
-        metadata["continue"] = continue_token.as_str().into();
-        if let Some(remaining) = list.remaining {
-            metadata["remainingItemCount"] = remaining.into();
-        }
-    }
+    let continue_token = list.continue_token.as_deref();
+    let metadata = json!(ListMeta {
+        resource_version: list.revision.to_string(),
+        continue_token,
+        remaining_item_count: continue_token.and(list.remaining),
+    });
 
     if list.items.size() <= limits::JOINED_LIST_SIZE_MAX {
         let encoder = Encoder::new(kind, format, Encoding::Json, metadata, list.items).await?;

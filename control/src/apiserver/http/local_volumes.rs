@@ -103,7 +103,7 @@ impl HttpServer {
     /// Returns the volume, and where it is going.
     async fn moving_volume(&self, name: &str) -> Result<(PersistentVolume, Location), ApiError> {
         let key = ObjectKey::core("persistentvolumes", None, name);
-        let volume = typed(self.inner.api.get(key, false).await?)?;
+        let volume = typed(self.inner.api.get(key).await?)?;
 
         let refusal = || ApiError::bad_request(format!("the volume {name} is not being moved"));
         let Move { node, directory } = Move::of(&volume).ok_or_else(refusal)?;

@@ -12,11 +12,13 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
 use http::{Method, StatusCode};
+use kontiki_auth::authorization::Verb;
 use kontiki_encodings::metrics::{Kind, Page};
 use parking_lot::{Mutex, RwLock};
 
 use super::route::{ResourcePath, Route};
 use super::{HandlerResult, seats};
+use crate::apiserver::subresource::Subresource;
 use crate::limits;
 
 /// Upper bounds of the duration's buckets in seconds. Upstream's values.
@@ -41,6 +43,7 @@ pub(crate) struct RequestMetrics {
 struct Series {
     /// Names and values, without `dry_run`.
     labels: [(&'static str, String); 7],
+    subresource: Option<Subresource>,
     is_dry_run: bool,
     is_long: bool,
     long_running: AtomicI64,
@@ -58,7 +61,7 @@ struct Counts {
 /// What a request is counted under.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Labels<'a> {
-    verb: &'static str,
+    verb: VerbLabel,
     group: &'a str,
     version: &'a str,
     resource: &'a str,
@@ -67,24 +70,63 @@ pub(super) struct Labels<'a> {
     is_dry_run: bool,
 }
 
+/// The values of the label `verb`, which mixes HTTP methods and API verbs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum VerbLabel {
+    Get,
+    List,
+    Watch,
+    Post,
+    Put,
+    Patch,
+    Delete,
+    DeleteCollection,
+    Connect,
+    #[default]
+    Other,
+}
+
+impl VerbLabel {
+    fn of(verb: Verb) -> Self {
+        match verb {
+            Verb::Get => Self::Get,
+            Verb::List => Self::List,
+            Verb::Watch => Self::Watch,
+            Verb::Create => Self::Post,
+            Verb::Update => Self::Put,
+            Verb::Patch => Self::Patch,
+            Verb::Delete => Self::Delete,
+            Verb::DeleteCollection => Self::DeleteCollection,
+            Verb::Other => Self::Other,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Get => "GET",
+            Self::List => "LIST",
+            Self::Watch => "WATCH",
+            Self::Post => "POST",
+            Self::Put => "PUT",
+            Self::Patch => "PATCH",
+            Self::Delete => "DELETE",
+            Self::DeleteCollection => "DELETECOLLECTION",
+            Self::Connect => "CONNECT",
+            Self::Other => "other",
+        }
+    }
+}
+
 impl<'a> Labels<'a> {
-    pub(super) fn of_resource(path: &'a ResourcePath, verb: &str, is_dry_run: bool) -> Self {
+    pub(super) fn of_resource(path: &'a ResourcePath, verb: Verb, is_dry_run: bool) -> Self {
         let subresource = path.subresource.as_deref().unwrap_or_default();
-        let verb = match (verb, subresource) {
-            (_, "attach" | "exec" | "portforward" | "proxy") => "CONNECT",
-            ("create", _) => "POST",
-            ("delete", _) => "DELETE",
-            ("deletecollection", _) => "DELETECOLLECTION",
-            ("get", _) => "GET",
-            ("list", _) => "LIST",
-            ("patch", _) => "PATCH",
-            ("update", _) => "PUT",
-            ("watch", _) => "WATCH",
-            _ => "other",
+        let verb = match path.known_subresource() {
+            Some(subresource) if subresource.is_connection() => VerbLabel::Connect,
+            _ => VerbLabel::of(verb),
         };
         let scope = match (&path.name, &path.namespace) {
             (Some(_), _) => "resource",
-            _ if verb == "POST" => "resource",
+            _ if verb == VerbLabel::Post => "resource",
             (None, Some(_)) => "namespace",
             (None, None) => "cluster",
         };
@@ -103,9 +145,9 @@ impl<'a> Labels<'a> {
     /// Paths that are not resources are counted by kind, because clients can choose any.
     pub(super) fn of_document(method: &Method, route: &Route) -> Self {
         let verb = if matches!(*method, Method::GET | Method::HEAD) {
-            "GET"
+            VerbLabel::Get
         } else {
-            "other"
+            VerbLabel::Other
         };
         let subresource = match route {
             Route::Health => "/healthz",
@@ -146,7 +188,7 @@ impl<'a> Labels<'a> {
             ("resource", resource),
             ("scope", scope),
             ("subresource", subresource),
-            ("verb", verb),
+            ("verb", verb.name()),
             ("version", version),
         ];
         pairs.map(|(name, value)| (name, value.to_owned()))
@@ -180,7 +222,7 @@ impl RequestMetrics {
     ) -> Running {
         let kind = match labels.verb {
             _ if is_long => RequestKind::Long,
-            "GET" | "LIST" | "WATCH" => RequestKind::ReadOnly,
+            VerbLabel::Get | VerbLabel::List | VerbLabel::Watch => RequestKind::ReadOnly,
             _ => RequestKind::Mutating,
         };
 
@@ -219,16 +261,7 @@ impl RequestMetrics {
             return None;
         }
 
-        let new = || {
-            let is_long = matches!(labels.verb, "WATCH" | "CONNECT") || labels.subresource == "log";
-            Arc::new(Series {
-                labels: labels.pairs(),
-                is_dry_run: labels.is_dry_run,
-                is_long,
-                long_running: AtomicI64::new(0),
-                counts: Mutex::default(),
-            })
-        };
+        let new = || Arc::new(Series::new(labels));
         Some(series.entry(hash).or_insert_with(new).clone())
     }
 
@@ -297,10 +330,9 @@ impl RequestMetrics {
             "Requests that were refused for overload, or timed out.",
         );
         // An eviction gets 429 from its budget.
-        for series in all
-            .iter()
-            .filter(|series| !series.is_dry_run && series.labels[4].1 != "eviction")
-        {
+        for series in all.iter().filter(|series| {
+            !series.is_dry_run && series.subresource != Some(Subresource::Eviction)
+        }) {
             let counts = series.counts.lock();
             let codes = counts.codes.iter();
             for (code, count) in codes.filter(|(code, _)| matches!(code, 429 | 504)) {
@@ -314,6 +346,21 @@ impl RequestMetrics {
 }
 
 impl Series {
+    fn new(labels: Labels<'_>) -> Self {
+        let subresource = Subresource::parse(labels.subresource);
+        let is_long = matches!(labels.verb, VerbLabel::Watch | VerbLabel::Connect)
+            || subresource == Some(Subresource::Log);
+
+        Self {
+            labels: labels.pairs(),
+            subresource,
+            is_dry_run: labels.is_dry_run,
+            is_long,
+            long_running: AtomicI64::new(0),
+            counts: Mutex::default(),
+        }
+    }
+
     fn labels_after<'a>(&'a self, first: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
         let own = self.labels.iter().map(|(name, value)| (*name, &**value));
         first.iter().copied().chain(own).collect()
@@ -420,7 +467,8 @@ mod tests {
             Ok(Response::new(Body::empty())),
             Err(ApiError::not_found("", "pods", "a")),
         ] {
-            let running = metrics.start(Labels::of_resource(&pod, "get", false), false, &|| true);
+            let running =
+                metrics.start(Labels::of_resource(&pod, Verb::Get, false), false, &|| true);
             assert_eq!(
                 lines(&metrics, "apiserver_current")[1].rsplit(' ').next(),
                 Some("1")
@@ -450,7 +498,11 @@ mod tests {
     fn a_watch_is_active_until_its_body_is_dropped() {
         let metrics = Arc::new(RequestMetrics::default());
         let pods = path("/api/v1/pods");
-        let running = metrics.start(Labels::of_resource(&pods, "watch", false), true, &|| true);
+        let running = metrics.start(
+            Labels::of_resource(&pods, Verb::Watch, false),
+            true,
+            &|| true,
+        );
         let response = running.answered(Ok(Response::new(Body::empty()))).unwrap();
         let active = lines(&metrics, "apiserver_longrunning");
         assert!(
@@ -469,8 +521,11 @@ mod tests {
         let metrics = Arc::new(RequestMetrics::default());
         for name in ["a", "b", "c"] {
             let path = path(&format!("/apis/{name}/v1/{name}"));
-            let running =
-                metrics.start(Labels::of_resource(&path, "list", false), false, &|| false);
+            let running = metrics.start(
+                Labels::of_resource(&path, Verb::List, false),
+                false,
+                &|| false,
+            );
             let _ = running.answered(Err(ApiError::unknown_resource()));
         }
         let total = lines(&metrics, "apiserver_request_total");

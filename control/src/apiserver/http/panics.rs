@@ -8,6 +8,7 @@ use sha2::{Digest as _, Sha256};
 use super::HttpServer;
 use super::route::ResourcePath;
 use crate::apiserver::api::{ObjectKey, WriteOptions, core_kind};
+use crate::object::AnyObject;
 use crate::{clock, limits};
 
 impl HttpServer {
@@ -28,11 +29,11 @@ impl HttpServer {
         let write = async {
             let key = ObjectKey::new(&kind, namespace, path.name.as_deref().unwrap_or_default());
             // Reading the object may be what panics.
-            let object = kontiki_informers::panics::contained_async(api.get(key, false))
+            let object = kontiki_informers::panics::contained_async(api.get(key))
                 .await
                 .and_then(Result::ok)
                 .unwrap_or_default();
-            let event = event(&kind, path, &object["metadata"]["uid"], &clock::now());
+            let event = event(&kind, path, AnyObject(&object).uid(), &clock::now());
             api.create(
                 core_kind("events"),
                 namespace.or(Some("default")),

@@ -18,6 +18,8 @@ use serde_json::Value;
 use super::body::blocking;
 use super::negotiate::{JSON, YAML, not_acceptable};
 use super::{respond, seats};
+use crate::object::AnyObject;
+use crate::views::views;
 
 pub(super) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 pub(super) const STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";
@@ -25,6 +27,13 @@ pub(super) const STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watc
 /// Marks the response of a watch, whose body consists of events.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IsWatch;
+
+views! {
+    WatchEvent {
+        type_ "/type": &'a str,
+        object "/object": &'a Value,
+    }
+}
 
 /// Whether the client accepts protobuf, but no JSON.
 pub(super) fn is_required(headers: &HeaderMap) -> bool {
@@ -71,10 +80,9 @@ pub(super) async fn convert(response: Response<Body>) -> Response<Body> {
 }
 
 fn encoded(object: &Value) -> Option<Vec<u8>> {
-    protobuf::encode(
-        object,
-        &Gvk::from_api_version(object["apiVersion"].as_str()?, object["kind"].as_str()?),
-    )
+    let typed = AnyObject(object);
+    let gvk = Gvk::from_api_version(typed.api_version()?, typed.kind()?);
+    protobuf::encode(object, &gvk)
 }
 
 /// Converts a chunk, which always has whole events. Each gets its length in front.
@@ -85,10 +93,11 @@ fn events(chunk: &Bytes) -> Bytes {
         .filter(|line| !line.is_empty())
     {
         let event: Value = serde_json::from_slice(line).unwrap_or_default();
-        let Some(object) = encoded(&event["object"]) else {
+        let event = WatchEvent(&event);
+        let Some(object) = encoded(event.object()) else {
             continue;
         };
-        let event = protobuf::encode_event(event["type"].as_str().unwrap_or_default(), &object);
+        let event = protobuf::encode_event(event.type_(), &object);
         out.extend_from_slice(&u32::try_from(event.len()).unwrap_or(u32::MAX).to_be_bytes());
         out.extend_from_slice(&event);
     }

@@ -5,15 +5,28 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
 use http::{Response, StatusCode};
 use kontiki_kinds::catalog::Kind;
-use kontiki_kinds::verbs::table;
+use kontiki_kinds::verbs::table::{self, Include};
 use kontiki_schema::status::{ApiError, truncated};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::negotiate::Format;
 use crate::clock;
 use crate::limits;
+use crate::object::{AnyObject, without_type};
 
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
+
+/// The `details` of the Status for a deleted object.
+#[derive(Serialize)]
+struct Deleted<'a> {
+    name: &'a Value,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    group: &'a str,
+    /// As upstream, this is the resource.
+    kind: &'a str,
+    uid: &'a Value,
+}
 
 /// A response with a raw body.
 pub(crate) fn bytes(code: StatusCode, content_type: HeaderValue, body: Bytes) -> Response<Body> {
@@ -57,11 +70,8 @@ pub(crate) fn failure(error: &ApiError) -> Response<Body> {
     let mut status = error.to_status();
     // Upstream sends this one without its type. So client-go has words of its own for it, which
     // also say that the write may still happen.
-    if error.code == 504
-        && *error == ApiError::timeout()
-        && let Value::Object(fields) = &mut status
-    {
-        fields.retain(|field, _| field != "kind" && field != "apiVersion");
+    if error.code == 504 && *error == ApiError::timeout() {
+        status = without_type(status);
     }
     let mut response = json(code, &status);
 
@@ -86,12 +96,12 @@ pub(crate) fn retry_after_s(error: &ApiError) -> Option<u64> {
 
 /// The Status for a deleted object.
 pub(crate) fn deleted(kind: &Kind, object: &Value) -> Value {
-    let mut details = json!({"name": object["metadata"]["name"]});
-    if !kind.group.is_empty() {
-        details["group"] = kind.group.as_str().into();
-    }
-    details["kind"] = kind.resource.as_str().into();
-    details["uid"] = object["metadata"]["uid"].clone();
+    let details = Deleted {
+        name: AnyObject(object).name(),
+        group: &kind.group,
+        kind: &kind.resource,
+        uid: AnyObject(object).uid(),
+    };
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details})
 }
 
@@ -108,19 +118,21 @@ pub(crate) fn object(
     format: Format,
 ) -> Response<Body> {
     // Other kinds, such as Status, have no table or metadata format.
-    let foreign = object["kind"] != kind.kind;
+    let foreign = !AnyObject(object).is_of(kind);
     match format {
         Format::Table(version, include) if !foreign => {
-            let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
-            let list = std::slice::from_ref(object);
-            json(
-                code,
-                &table::table(kind, version, metadata, list, include, &clock::now()),
-            )
+            json(code, &table_of(kind, object, version, include))
         }
         Format::Partial(version) if !foreign => json(code, &table::partial(object, version)),
         Format::Json | Format::Table(..) | Format::Partial(..) => json(code, object),
     }
+}
+
+/// A Table with one row.
+pub(super) fn table_of(kind: &Kind, object: &Value, version: &str, include: Include) -> Value {
+    let metadata = json!({"resourceVersion": AnyObject(object).resource_version()});
+    let rows = std::slice::from_ref(object);
+    table::table(kind, version, metadata, rows, include, &clock::now())
 }
 
 /// Adds `Warning` headers, which kubectl prints. Their total size is limited, because clients

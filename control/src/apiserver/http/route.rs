@@ -1,6 +1,9 @@
 //! Maps paths and methods to routes and API verbs.
 
 use http::Method;
+use kontiki_auth::authorization::Verb;
+
+use crate::apiserver::subresource::Subresource;
 
 /// A parsed path under `/api/v1` or `/apis/<group>/<version>`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,6 +51,12 @@ pub(crate) enum Route {
     /// `/`.
     Root,
     Unknown,
+}
+
+impl ResourcePath {
+    pub(super) fn known_subresource(&self) -> Option<Subresource> {
+        Subresource::parse(self.subresource.as_deref()?)
+    }
 }
 
 /// Parses a path.
@@ -125,21 +134,21 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Route {
 }
 
 /// The API verb of a request, for authorization and audit.
-pub(crate) fn verb(method: &Method, path: &ResourcePath, watch: bool) -> &'static str {
+pub(crate) fn verb(method: &Method, path: &ResourcePath, watch: bool) -> Verb {
     let collection = path.name.is_none();
     match *method {
         Method::GET | Method::HEAD if (watch && path.subresource.is_none()) || path.watch => {
-            "watch"
+            Verb::Watch
         }
-        Method::GET | Method::HEAD if collection => "list",
-        Method::GET | Method::HEAD => "get",
-        Method::POST => "create",
-        Method::PUT => "update",
-        Method::PATCH => "patch",
-        Method::DELETE if collection => "deletecollection",
-        Method::DELETE => "delete",
+        Method::GET | Method::HEAD if collection => Verb::List,
+        Method::GET | Method::HEAD => Verb::Get,
+        Method::POST => Verb::Create,
+        Method::PUT => Verb::Update,
+        Method::PATCH => Verb::Patch,
+        Method::DELETE if collection => Verb::DeleteCollection,
+        Method::DELETE => Verb::Delete,
         // As upstream, it has no verb, so only a rule for all verbs allows it.
-        _ => "",
+        _ => Verb::Other,
     }
 }
 
@@ -147,7 +156,7 @@ pub(crate) fn verb(method: &Method, path: &ResourcePath, watch: bool) -> &'stati
 pub(crate) fn takes(method: &Method, path: &ResourcePath) -> bool {
     match *method {
         Method::GET | Method::POST | Method::PUT | Method::PATCH | Method::DELETE => true,
-        Method::HEAD | Method::OPTIONS => path.subresource.as_deref() == Some("proxy"),
+        Method::HEAD | Method::OPTIONS => path.known_subresource() == Some(Subresource::Proxy),
         _ => false,
     }
 }
@@ -214,7 +223,7 @@ mod tests {
             (proxy.name.as_deref(), proxy.subresource.as_deref()),
             (Some("https:a:web"), Some("proxy"))
         );
-        assert_eq!(verb(&Method::GET, &proxy, true), "get");
+        assert_eq!(verb(&Method::GET, &proxy, true).name(), "get");
     }
 
     #[test]

@@ -12,7 +12,7 @@ use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use http::Response;
 use http_body::{Frame, SizeHint};
-use kontiki_auth::authorization::Attributes;
+use kontiki_auth::authorization::{Attributes, Verb};
 use kontiki_encodings::metrics::Page;
 use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
@@ -23,6 +23,7 @@ use tokio::sync::oneshot;
 use super::expiring::Expiring;
 use super::list_body::IsStreamed;
 use crate::apiserver::fairness::{Configuration, Outcome, Rejection, Schema, Seats, Ticket};
+use crate::apiserver::subresource::Subresource;
 use crate::limits;
 
 /// The seats, and the requests that wait for one.
@@ -187,11 +188,9 @@ impl SeatQueue {
 pub(crate) fn is_long_running(request: &Attributes<'_>) -> bool {
     match request {
         Attributes::Resource(resource) => {
-            resource.verb == "watch"
-                || matches!(
-                    resource.subresource,
-                    "attach" | "exec" | "log" | "portforward" | "proxy"
-                )
+            let subresource = Subresource::parse(resource.subresource);
+            Verb::parse(resource.verb) == Verb::Watch
+                || subresource.is_some_and(|it| it == Subresource::Log || it.is_connection())
         }
         Attributes::Path { .. } => false,
     }

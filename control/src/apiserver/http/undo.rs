@@ -37,6 +37,13 @@ pub(super) struct Undoing<'a> {
     call: &'a Attributes<'a>,
 }
 
+/// Whether the writes of an undo take effect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    DryRun,
+    Write,
+}
+
 impl<'a> Undoing<'a> {
     pub(super) fn new(server: &'a HttpServer, user: &'a User, call: &'a Attributes<'a>) -> Self {
         Self { server, user, call }
@@ -49,7 +56,11 @@ impl<'a> Undoing<'a> {
             basis,
         } = decode(body)?;
         let is_unseen = |change: &Change| basis.is_some_and(|basis| change.version > basis);
-        self.run(subject, Goal::Point(point), &is_unseen, basis.is_none())
+        let mode = match basis {
+            Some(_) => Mode::Write,
+            None => Mode::DryRun,
+        };
+        self.run(subject, Goal::Point(point), &is_unseen, mode)
             .await
     }
 
@@ -60,7 +71,7 @@ impl<'a> Undoing<'a> {
             basis,
         } = decode(body)?;
         let is_unseen = |change: &Change| change.version > basis && !change.write.is_automatic();
-        self.run(subject, Goal::Without(&versions), &is_unseen, false)
+        self.run(subject, Goal::Without(&versions), &is_unseen, Mode::Write)
             .await
     }
 
@@ -70,7 +81,7 @@ impl<'a> Undoing<'a> {
         mut subject: Subject,
         goal: Goal<'_>,
         is_unseen: &(dyn Fn(&Change) -> bool + Sync),
-        is_dry: bool,
+        mode: Mode,
     ) -> HandlerResult {
         let is_served = self.server.inner.api.resolve(&mut subject).is_some();
 
@@ -83,7 +94,7 @@ impl<'a> Undoing<'a> {
             // Each write takes a seat of its own, and could wait for this one.
             drop(seat);
 
-            match self.write(&prepared, is_dry).await? {
+            match self.write(&prepared, mode).await? {
                 None => return Ok(respond::json(StatusCode::OK, &json!(prepared.undo))),
                 Some(refusal)
                     if refusal.status() != StatusCode::CONFLICT || attempt == ATTEMPTS =>
@@ -142,25 +153,25 @@ impl<'a> Undoing<'a> {
     async fn write(
         &self,
         prepared: &Prepared,
-        is_dry: bool,
+        mode: Mode,
     ) -> Result<Option<Response<Body>>, ApiError> {
-        if let Some(kept) = prepared.kept.as_ref().filter(|_| !is_dry) {
+        if let Some(kept) = prepared.kept.as_ref().filter(|_| mode == Mode::Write) {
             // The volume comes back in the server's name, so only if the user may create the claim.
-            if let Some(refusal) = self.send(prepared, true).await? {
+            if let Some(refusal) = self.send(prepared, Mode::DryRun).await? {
                 return Ok(Some(refusal));
             }
             self.bring_back(kept).await?;
         }
-        self.send(prepared, is_dry).await
+        self.send(prepared, mode).await
     }
 
     async fn send(
         &self,
         prepared: &Prepared,
-        is_dry: bool,
+        mode: Mode,
     ) -> Result<Option<Response<Body>>, ApiError> {
         for write in &prepared.writes {
-            let response = self.as_user(write.request(is_dry)?).await;
+            let response = self.as_user(write.request(mode)?).await;
             if !response.status().is_success() {
                 return Ok(Some(without_values(response, &prepared.secrets).await));
             }
@@ -192,7 +203,9 @@ async fn without_values(refusal: Response<Body>, versions: &[Value]) -> Response
     let status = meta_v1::Status::of(&status);
     let message = secrets::redacted(status.message(), &versions);
     let mut shown = ApiError::new(code.as_u16(), "", message).to_status();
-    shown["reason"] = status.reason().into();
+    meta_v1::Status::edit(&mut shown)
+        .reason()
+        .set(status.reason());
     respond::json(code, &shown)
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kontiki_kinds::catalog::Kind;
 use kontiki_schema::Gvk;
 use kontiki_schema::table::{Field, List, Merge, Patch, Shape, Strategy, Table};
+use kontiki_schema::typed::apiextensions_v1::JSONSchemaProps;
 use serde_json::{Map, Value, json};
 
 use super::{built_in, custom};
@@ -130,7 +131,9 @@ fn decorate_fields(definition: &str, schema: &mut Value) {
     };
 
     if message.is_atomic {
-        schema["x-kubernetes-map-type"] = "atomic".into();
+        JSONSchemaProps::edit(schema)
+            .x_kubernetes_map_type()
+            .set("atomic");
     }
 
     let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) else {
@@ -206,6 +209,18 @@ fn wrap_references(schema: &mut Value) {
         }
         Value::Array(items) => items.iter_mut().for_each(wrap_references),
         _ => {}
+    }
+}
+
+/// Visits the schemas of an object's properties, of a list's items, and of a map's values.
+pub(super) fn for_each_child(schema: &mut Map<String, Value>, visit: fn(&mut Value)) {
+    if let Some(Value::Object(properties)) = schema.get_mut("properties") {
+        properties.values_mut().for_each(visit);
+    }
+    for inner in ["items", "additionalProperties"] {
+        if let Some(inner) = schema.get_mut(inner) {
+            visit(inner);
+        }
     }
 }
 

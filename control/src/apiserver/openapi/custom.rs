@@ -1,18 +1,22 @@
 //! Schemas of custom resources, from the `openAPIV3Schema` of their definition.
 
 use kontiki_kinds::catalog::Kind;
-use kontiki_schema::typed::apiextensions_v1::CustomResourceDefinitionVersion;
+use kontiki_schema::typed::apiextensions_v1::{CustomResourceDefinitionVersion, JSONSchemaProps};
 use serde_json::{Map, Value, json};
 
 use super::built_in::{OBJECT_META, has_schema};
-use super::components::REFERENCE;
+use super::components::{REFERENCE, for_each_child};
 
 pub(super) const SELECTABLE_FIELDS: &str = "x-kubernetes-selectable-fields";
 
 /// The schema of a custom kind and its name; `None` for a built-in one.
 pub(super) fn schema(kind: &Kind) -> Option<(String, Value)> {
     let mut version = kind.strategy.custom()?.version();
-    let mut schema = version["schema"]["openAPIV3Schema"].take();
+    let mut schema = CustomResourceDefinitionVersion::edit(&mut version)
+        .schema()
+        .open_apiv3_schema()
+        .json_mut()?
+        .take();
     let group: Vec<&str> = kind.group.split('.').rev().collect();
     add_embedded(&mut schema);
     add_type_and_metadata(schema.as_object_mut()?);
@@ -55,20 +59,14 @@ fn add_type_and_metadata(schema: &mut Map<String, Value>) {
 
 /// Resources embedded in others have a type and metadata as well.
 fn add_embedded(schema: &mut Value) {
+    let is_embedded = JSONSchemaProps::of(schema).x_kubernetes_embedded_resource();
     let Some(map) = schema.as_object_mut() else {
         return;
     };
 
-    if let Some(Value::Object(properties)) = map.get_mut("properties") {
-        properties.values_mut().for_each(add_embedded);
-    }
-    for inner in ["items", "additionalProperties"] {
-        if let Some(inner) = map.get_mut(inner) {
-            add_embedded(inner);
-        }
-    }
+    for_each_child(map, add_embedded);
 
-    if map.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true)) {
+    if is_embedded {
         add_type_and_metadata(map);
     }
 }
@@ -77,7 +75,7 @@ fn add_embedded(schema: &mut Value) {
 /// any object.
 pub(super) fn simplify_root(schema: &mut Value) {
     const KIND: &str = "x-kubernetes-group-version-kind";
-    if schema["x-kubernetes-preserve-unknown-fields"] == true {
+    if JSONSchemaProps::of(schema).x_kubernetes_preserve_unknown_fields() == Some(true) {
         *schema = json!({"type": "object", KIND: schema[KIND]});
     } else {
         simplify(schema);
@@ -87,25 +85,26 @@ pub(super) fn simplify_root(schema: &mut Value) {
 /// Removes what the v2 parser of kubectl does not understand. Unknown fields and nulls leave a
 /// value without a type, which that parser accepts.
 fn simplify(schema: &mut Value) {
+    let given = JSONSchemaProps::of(schema);
+    // `allOf` with a description is how v3 refers to another schema.
+    let is_reference = given
+        .all_of()
+        .first()
+        .is_some_and(|first| first.ref_().is_some());
+    let is_open = given.nullable() || given.x_kubernetes_preserve_unknown_fields() == Some(true);
+    let is_untyped = given.nullable() || given.type_() == "object" || given.type_() == "array";
     let Some(map) = schema.as_object_mut() else {
         return;
     };
 
-    // `allOf` with a description is how v3 refers to another schema.
-    let is_reference = map
-        .get("allOf")
-        .is_some_and(|all| all[0].get("$ref").is_some());
-    for alternatives in ["allOf", "anyOf", "oneOf", "not"] {
-        if alternatives != "allOf" || !is_reference {
-            map.shift_remove(alternatives);
-        }
+    if !is_reference {
+        map.shift_remove("allOf");
+    }
+    for alternatives in ["anyOf", "oneOf", "not"] {
+        map.shift_remove(alternatives);
     }
 
-    let is_set = |map: &Map<String, Value>, field: &str| map.get(field) == Some(&Value::Bool(true));
-    let is_nullable = is_set(map, "nullable");
-    if is_nullable || is_set(map, "x-kubernetes-preserve-unknown-fields") {
-        let is_untyped = is_nullable
-            || matches!(map.get("type"), Some(kind) if kind == "object" || kind == "array");
+    if is_open {
         for field in [
             "items",
             "properties",
@@ -120,14 +119,7 @@ fn simplify(schema: &mut Value) {
         }
     }
 
-    if let Some(Value::Object(properties)) = map.get_mut("properties") {
-        properties.values_mut().for_each(simplify);
-    }
-    for inner in ["items", "additionalProperties"] {
-        if let Some(inner) = map.get_mut(inner) {
-            simplify(inner);
-        }
-    }
+    for_each_child(map, simplify);
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! from these documents if they do. Otherwise it fetches `/openapi/v2` for each apply, and then
 //! falls back to its built-in types.
 
+use kontiki_auth::authorization::Verb;
 use kontiki_kinds::catalog::Kind;
 use serde_json::{Map, Value, json};
 
@@ -17,6 +18,55 @@ struct Body<'a> {
     schema: Value,
     /// Custom resources have no strategic merge patch.
     is_custom: bool,
+}
+
+/// The operations that the documents describe.
+#[derive(Clone, Copy)]
+enum Action {
+    Get,
+    List,
+    Post,
+    Put,
+    Patch,
+    Delete,
+    DeleteCollection,
+}
+
+impl Action {
+    const ON_COLLECTION: [Self; 3] = [Self::List, Self::Post, Self::DeleteCollection];
+    const ON_OBJECT: [Self; 4] = [Self::Get, Self::Put, Self::Patch, Self::Delete];
+    const ON_SUBRESOURCE: [Self; 5] = [Self::Get, Self::Post, Self::Put, Self::Patch, Self::Delete];
+
+    /// The value of `x-kubernetes-action`.
+    fn name(self) -> &'static str {
+        match self {
+            Self::List => "list",
+            Self::DeleteCollection => "deletecollection",
+            Self::Get | Self::Post | Self::Put | Self::Patch | Self::Delete => self.method(),
+        }
+    }
+
+    fn method(self) -> &'static str {
+        match self {
+            Self::Get | Self::List => "get",
+            Self::Post => "post",
+            Self::Put => "put",
+            Self::Patch => "patch",
+            Self::Delete | Self::DeleteCollection => "delete",
+        }
+    }
+
+    fn verb(self) -> Verb {
+        match self {
+            Self::Get => Verb::Get,
+            Self::List => Verb::List,
+            Self::Post => Verb::Create,
+            Self::Put => Verb::Update,
+            Self::Patch => Verb::Patch,
+            Self::Delete => Verb::Delete,
+            Self::DeleteCollection => Verb::DeleteCollection,
+        }
+    }
 }
 
 /// Adds the paths of a kind and its subresources.
@@ -37,21 +87,11 @@ pub(super) fn add(
     };
     let plural = &kind.resource;
 
-    // Each candidate is an API verb, its HTTP method and its `x-kubernetes-action`.
-    let operations = |candidates: &[(&str, &str, &str)], parameters: &Value| {
-        let served = candidates
-            .iter()
-            .filter(|(verb, ..)| kind.verbs.iter().any(|served| served == verb));
-        let mut operations: Map<String, Value> = served
-            .map(|(_, method, action)| ((*method).to_owned(), operation(action, &body)))
-            .collect();
-        add_parameters(&mut operations, parameters.clone());
-        Value::Object(operations)
-    };
+    let is_served = |action: &Action| kind.verbs.iter().any(|verb| verb == action.verb().name());
 
     let collection = if kind.namespaced {
         if kind.is_stored() {
-            let everywhere = json!({"get": operation("list", &body)});
+            let everywhere = json!({"get": operation(Action::List, &body)});
             paths.insert(format!("/{root}/{plural}"), everywhere);
         }
         format!("/{root}/namespaces/{{namespace}}/{plural}")
@@ -60,24 +100,15 @@ pub(super) fn add(
     };
     let item = format!("{collection}/{{name}}");
     let parameters = path_parameters(kind.namespaced, false);
-    let verbs = [
-        ("list", "get", "list"),
-        ("create", "post", "post"),
-        ("deletecollection", "delete", "deletecollection"),
-    ];
-    paths.insert(collection, operations(&verbs, &parameters));
-    if !kind.verbs.iter().any(|verb| verb == "get") {
+    let actions = Action::ON_COLLECTION.into_iter().filter(is_served);
+    paths.insert(collection, path_item(actions, &body, &parameters));
+    if !is_served(&Action::Get) {
         return;
     }
 
     let parameters = path_parameters(kind.namespaced, true);
-    let verbs = [
-        ("get", "get", "get"),
-        ("update", "put", "put"),
-        ("patch", "patch", "patch"),
-        ("delete", "delete", "delete"),
-    ];
-    paths.insert(item.clone(), operations(&verbs, &parameters));
+    let actions = Action::ON_OBJECT.into_iter().filter(is_served);
+    paths.insert(item.clone(), path_item(actions, &body, &parameters));
 
     for subresource in &kind.subresources {
         let schema =
@@ -90,24 +121,25 @@ pub(super) fn add(
             is_custom,
         };
 
-        let mut operations = Map::new();
-        for verb in &subresource.verbs {
-            let (method, action) = match verb.as_str() {
-                "get" => ("get", "get"),
-                "create" => ("post", "post"),
-                "update" => ("put", "put"),
-                "patch" => ("patch", "patch"),
-                "delete" => ("delete", "delete"),
-                _ => continue,
-            };
-            operations.insert(method.into(), operation(action, &body));
-        }
-        add_parameters(&mut operations, parameters.clone());
+        let actions = subresource.verbs.iter().filter_map(|verb| {
+            Action::ON_SUBRESOURCE
+                .into_iter()
+                .find(|action| verb == action.verb().name())
+        });
         paths.insert(
             format!("{item}/{}", &subresource.name),
-            Value::Object(operations),
+            path_item(actions, &body, &parameters),
         );
     }
+}
+
+/// The operations of one path, by their HTTP method.
+fn path_item(actions: impl Iterator<Item = Action>, body: &Body<'_>, parameters: &Value) -> Value {
+    let mut operations: Map<String, Value> = actions
+        .map(|action| (action.method().to_owned(), operation(action, body)))
+        .collect();
+    add_parameters(&mut operations, parameters.clone());
+    Value::Object(operations)
 }
 
 /// An empty list would not survive a round trip through Go's types.
@@ -117,16 +149,16 @@ fn add_parameters(owner: &mut Map<String, Value>, parameters: Value) {
     }
 }
 
-fn operation(action: &str, body: &Body<'_>) -> Value {
+fn operation(action: Action, body: &Body<'_>) -> Value {
     let Body {
         group,
         version,
         kind,
         schema,
-        is_custom,
+        ..
     } = body;
     let mut operation = json!({
-        "x-kubernetes-action": action,
+        "x-kubernetes-action": action.name(),
         "x-kubernetes-group-version-kind": {"group": group, "kind": kind, "version": version},
         "responses": {"200": {"description": "OK", "content": {"application/json": {"schema": schema}}}},
     });
@@ -134,34 +166,35 @@ fn operation(action: &str, body: &Body<'_>) -> Value {
         add_parameters(operation, query_parameters(action));
     }
 
-    if let "post" | "put" = action {
-        operation["requestBody"] =
-            json!({"content": {"application/json": {"schema": schema}}, "required": true});
-    }
-    if action == "patch" {
-        let types = [
-            "json-patch+json",
-            "merge-patch+json",
-            "strategic-merge-patch+json",
-            "apply-patch+yaml",
-        ];
-        let types = types
-            .into_iter()
-            .filter(|name| !is_custom || !name.starts_with("strategic"));
-        let content: Map<String, Value> = types
-            .map(|t| {
-                (
-                    format!("application/{t}"),
-                    json!({"schema": {"type": "object"}}),
-                )
-            })
-            .collect();
+    if let Some(content) = request_content(action, body) {
         operation["requestBody"] = json!({"content": content, "required": true});
     }
     operation
 }
 
-fn query_parameters(action: &str) -> Value {
+/// The schemas of a request's body, by media type.
+fn request_content(action: Action, body: &Body<'_>) -> Option<Value> {
+    match action {
+        Action::Post | Action::Put => Some(json!({"application/json": {"schema": body.schema}})),
+        Action::Patch => {
+            let types = [
+                "json-patch+json",
+                "merge-patch+json",
+                "strategic-merge-patch+json",
+                "apply-patch+yaml",
+            ];
+            let any_object = json!({"schema": {"type": "object"}});
+            let content = types
+                .into_iter()
+                .filter(|name| !body.is_custom || !name.starts_with("strategic"))
+                .map(|name| (format!("application/{name}"), any_object.clone()));
+            Some(content.collect())
+        }
+        Action::Get | Action::List | Action::Delete | Action::DeleteCollection => None,
+    }
+}
+
+fn query_parameters(action: Action) -> Value {
     let dry_run = (
         "dryRun",
         "When present, indicates that modifications should not be persisted.",
@@ -173,8 +206,8 @@ fn query_parameters(action: &str) -> Value {
     let validation = ("fieldValidation", FIELD_VALIDATION);
 
     let names: &[(&str, &str)] = match action {
-        "post" | "put" => &[dry_run, manager, validation],
-        "patch" => &[
+        Action::Post | Action::Put => &[dry_run, manager, validation],
+        Action::Patch => &[
             dry_run,
             manager,
             validation,
@@ -183,7 +216,7 @@ fn query_parameters(action: &str) -> Value {
                 "Force re-acquires conflicting fields of other managers in a server-side apply.",
             ),
         ],
-        "list" => &[
+        Action::List => &[
             (
                 "allowWatchBookmarks",
                 "Requests watch events of type BOOKMARK.",
@@ -207,7 +240,7 @@ fn query_parameters(action: &str) -> Value {
             ("timeoutSeconds", "Limits the duration of the call."),
             ("watch", "Streams changes instead of returning a list."),
         ],
-        "delete" | "deletecollection" => &[
+        Action::Delete | Action::DeleteCollection => &[
             dry_run,
             (
                 "gracePeriodSeconds",
@@ -218,7 +251,7 @@ fn query_parameters(action: &str) -> Value {
                 "Whether and how dependents are deleted: Orphan, Background or Foreground.",
             ),
         ],
-        _ => &[],
+        Action::Get => &[],
     };
 
     names

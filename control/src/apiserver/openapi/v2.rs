@@ -4,7 +4,10 @@
 //! accepts siblings of `$ref`, but no `allOf`, exactly one type, and no list without items. Like
 //! kube-apiserver, int-or-string becomes a string, which that parser accepts for any scalar.
 
+use kontiki_schema::typed::apiextensions_v1::JSONSchemaProps;
 use serde_json::{Map, Value, json};
+
+use super::components::for_each_child;
 
 const INT_OR_STRING: &str = "io.k8s.apimachinery.pkg.util.intstr.IntOrString";
 const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";
@@ -14,7 +17,7 @@ pub(super) fn convert(paths: &mut Map<String, Value>, schemas: &mut Map<String, 
     for (name, schema) in schemas.iter_mut() {
         convert_schema(schema);
         if [INT_OR_STRING, QUANTITY].contains(&name.as_str()) {
-            schema["type"] = "string".into();
+            JSONSchemaProps::edit(schema).type_().set("string");
         }
     }
 
@@ -49,14 +52,7 @@ fn convert_schema(schema: &mut Value) {
         *reference = reference.replace("#/components/schemas/", "#/definitions/");
     }
 
-    if let Some(Value::Object(properties)) = map.get_mut("properties") {
-        properties.values_mut().for_each(convert_schema);
-    }
-    for inner in ["items", "additionalProperties"] {
-        if let Some(inner) = map.get_mut(inner) {
-            convert_schema(inner);
-        }
-    }
+    for_each_child(map, convert_schema);
 }
 
 /// v2 has body parameters, and lists media types on the operation.

@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use kontiki_informers::panics::contained;
 use kontiki_kinds::catalog::Kind;
-use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_schema::stored::{Outline, check_types, outline};
 use kontiki_schema::typed;
 use kontiki_schema::types::TypeRef;
@@ -14,6 +13,7 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use crate::limits;
+use crate::object::{AnyObject, at_revision};
 use crate::storage::Stored;
 
 /// An encoded object, and the values that selectors match.
@@ -82,7 +82,9 @@ impl Entry {
     }
 
     fn with_json(kind: &Kind, object: &Value, revision: i64, json: Bytes) -> Self {
-        let labels = object["metadata"]["labels"]
+        let labels = typed::metadata(object)
+            .labels()
+            .json()
             .as_object()
             .into_iter()
             .flatten();
@@ -200,10 +202,10 @@ fn check_identity(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), De
         return Err(Defect::OtherName);
     }
 
-    let is = |field: &str, wanted: &str| object[field] == wanted;
+    let object = AnyObject(object);
     // A definition may rename its kind.
     if kind.strategy.custom().is_none()
-        && !(is("kind", &kind.kind) && is("apiVersion", &kind.api_version()))
+        && !(object.is_of(kind) && object.api_version() == Some(&kind.api_version()))
     {
         return Err(Defect::OtherKind);
     }
@@ -226,15 +228,7 @@ pub(crate) fn complete(kind: &Kind, mut object: Value, revision: i64) -> Value {
             .or_insert_with(|| kind.api_version().into());
     }
 
-    set_meta(
-        &mut object,
-        "resourceVersion",
-        Some(revision.to_string().into()),
-    );
-    if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
-        metadata.sort_keys();
-    }
-    object
+    at_revision(object, revision)
 }
 
 /// Encodes an object for the store, without `resourceVersion`, which follows from the key's

@@ -5,11 +5,12 @@ use kontiki_kinds::catalog::custom::KnownDefinitions;
 use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_kinds::catalog::{self, Kind};
 use kontiki_kinds::verbs;
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, apiextensions_v1};
 use serde_json::Value;
 
 use super::{Harm, title};
 use crate::clock;
+use crate::object::{AnyObject, edit_metadata};
 use crate::plan::sandbox::administrator;
 
 /// Returns the harm to a custom resource, whose definition has the name `definition`.
@@ -21,7 +22,9 @@ pub(super) fn harm_to_custom(
     let kind = definitions.stored_kind(definition)?;
     let custom = kind.strategy.custom()?;
     // Only the webhook knows how an object of an earlier version looks today.
-    if custom.webhook().is_some() && stored["apiVersion"] != custom.stored_api_version() {
+    if custom.webhook().is_some()
+        && AnyObject(stored).api_version() != Some(custom.stored_api_version())
+    {
         return None;
     }
 
@@ -30,7 +33,8 @@ pub(super) fn harm_to_custom(
     custom.finish_conversion(&mut served, custom.stored_api_version());
 
     // Under any other definition, Kubernetes hides the unknown fields too.
-    let keeps_all = definitions.head(definition)?["spec"]["preserveUnknownFields"] == true;
+    let head = apiextensions_v1::CustomResourceDefinition::of(definitions.head(definition)?);
+    let keeps_all = head.spec().preserve_unknown_fields();
     let is_lost = |(name, value): &(&String, &Value)| {
         !["apiVersion", "metadata"].contains(&name.as_str()) && served[name.as_str()] != **value
     };
@@ -49,7 +53,12 @@ pub(super) fn refusal_of_update(kind: &Kind, stored: &Value) -> Option<String> {
     let mut old = stored.clone();
     set_meta(&mut old, "resourceVersion", Some("1".into()));
     let mut new = old.clone();
-    new["metadata"]["labels"]["kontiki-rehearsal"] = "true".into();
+    let mut metadata = edit_metadata(&mut new);
+    metadata
+        .labels()
+        .create()
+        .entry("kontiki-rehearsal")
+        .set("true");
 
     let namespace = kind.namespaced.then(|| typed::metadata(stored).namespace());
     let ctx = clock::context(&administrator());

@@ -20,16 +20,30 @@ use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
 use kontiki_kinds::catalog::{Context, Kind, Target, User, kind};
 use kontiki_rules::backoff::Backoff;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::Entries;
 use kontiki_schema::typed::apiregistration_v1 as v1;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Aggregator, ApiService, ApiServices, Published, name_user, resources};
 use crate::apiserver::api::{ObjectKey, WriteOptions};
+use crate::apiserver::conditions::ConditionStatus;
 use crate::apiserver::http::backends::outgoing::OutgoingError;
 use crate::apiserver::http::backends::services::SERVICE_NAME_LABEL;
 use crate::apiserver::watch_cache::{Entry, Watcher};
 use crate::limits;
+use crate::views::views;
+
+views! {
+    /// The answer to `/openapi/v3`.
+    OpenApiIndex {
+        paths "/paths": Entries<'a, OpenApiLink<'a>>,
+    }
+
+    OpenApiLink {
+        url "/serverRelativeURL": Option<&'a str>,
+    }
+}
 
 /// Why the server of an APIService is not available.
 #[derive(Debug, thiserror::Error)]
@@ -95,7 +109,7 @@ impl Aggregator {
     fn register(&self, entries: &[Arc<Entry>]) -> ApiServices {
         let specs = entries
             .iter()
-            .map(|entry| (entry.name.to_string(), entry.object()["spec"].take()));
+            .map(|entry| (entry.name.to_string(), spec_of(entry.object())));
         let specs: BTreeMap<String, Value> = specs.collect();
 
         let mut known = self.api_services.write();
@@ -191,8 +205,10 @@ impl Aggregator {
         // A server without OpenAPI is available all the same.
         let index = self.fetch(service, "/openapi/v3").await.unwrap_or_default();
         // Only the hash is taken over, so that the server cannot send our clients elsewhere.
-        let openapi_url = index["paths"][&path]["serverRelativeURL"]
-            .as_str()
+        let openapi_url = OpenApiIndex(&index)
+            .paths()
+            .get(&path)
+            .and_then(OpenApiLink::url)
             .map(|url| match url.split_once('?') {
                 Some((_, query)) => format!("/openapi/v3/{path}?{query}"),
                 None => format!("/openapi/v3/{path}"),
@@ -237,17 +253,22 @@ impl Aggregator {
 
     async fn report_availability(&self, name: &str, failure: Option<&str>) -> Result<(), ApiError> {
         let (status, reason, message) = match failure {
-            None => ("True", "Passed", "all checks passed".to_owned()),
+            None => (
+                ConditionStatus::True,
+                "Passed",
+                "all checks passed".to_owned(),
+            ),
             Some(why) => (
-                "False",
+                ConditionStatus::False,
                 "FailedDiscoveryCheck",
                 format!("failing or missing response: {why}"),
             ),
         };
 
         let key = ObjectKey::new(api_service_kind(), None, name);
-        let cached = self.api.get(key, true).await?;
-        if available(&cached).is_some_and(|now| now.status() == status && now.message() == message)
+        let cached = self.api.get_cached(key).await?;
+        if available(&cached)
+            .is_some_and(|now| now.status() == status.name() && now.message() == message)
         {
             return Ok(());
         }
@@ -257,14 +278,22 @@ impl Aggregator {
             ..WriteOptions::of(User::new(APISERVER, Vec::new()))
         };
         let edit = |old: &Value, ctx: &Context| {
-            let unchanged = available(old).filter(|before| before.status() == status);
+            let unchanged = available(old).filter(|before| before.status() == status.name());
             let since = unchanged
                 .and_then(v1::APIServiceCondition::last_transition_time)
                 .unwrap_or(&ctx.now);
+            let condition = json!({
+                "type": "Available", "status": status.name(), "reason": reason,
+                "message": message, "lastTransitionTime": since,
+            });
+
             let mut new = old.clone();
-            new["status"] = json!({"conditions": [{
-                "type": "Available", "status": status, "reason": reason, "message": message, "lastTransitionTime": since,
-            }]});
+            let mut service = v1::APIService::edit(&mut new);
+            service
+                .status()
+                .create()
+                .conditions()
+                .set_items([condition]);
             Ok(new)
         };
         self.api
@@ -272,6 +301,15 @@ impl Aggregator {
             .await
             .map(drop)
     }
+}
+
+fn spec_of(mut service: Value) -> Value {
+    let mut service = v1::APIService::edit(&mut service);
+    service
+        .spec()
+        .json_mut()
+        .map(Value::take)
+        .unwrap_or_default()
 }
 
 fn available(service: &Value) -> Option<v1::APIServiceCondition<'_>> {

@@ -3,27 +3,43 @@
 //! Its resources become part of our own document. They pass through these types, because one value
 //! of a wrong type would make the discovery of all groups unreadable.
 
-use kontiki_kinds::catalog::json_fields::items;
+use kontiki_schema::typed::Items;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use crate::views::views;
 
 /// Servers without aggregated discovery answer with plain JSON.
 pub(super) const ACCEPT: &str =
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
 
+views! {
+    GroupDiscoveryList {
+        groups "/items": Items<'a, GroupDiscovery<'a>>,
+    }
+
+    GroupDiscovery {
+        name "/metadata/name": Option<&'a str>,
+        versions "/versions": Items<'a, VersionDiscovery<'a>>,
+    }
+
+    VersionDiscovery {
+        version "/version": Option<&'a str>,
+        resources "/resources": Items<'a, &'a Value>,
+    }
+}
+
 /// The resources of a group-version in an `APIGroupDiscoveryList`. `None` if they are missing or
 /// malformed.
 pub(super) fn of(list: &Value, group: &str, version: &str) -> Option<Vec<Value>> {
-    let group = items(list, "/items")
-        .iter()
-        .find(|found| found["metadata"]["name"] == group)?;
-    let version = items(group, "/versions")
-        .iter()
-        .find(|found| found["version"] == version)?;
+    let mut groups = GroupDiscoveryList(list).groups().iter();
+    let group = groups.find(|found| found.name() == Some(group))?;
+    let mut versions = group.versions().iter();
+    let version = versions.find(|found| found.version() == Some(version))?;
 
     let checked =
         |resource: &Value| serde_json::to_value(Resource::deserialize(resource).ok()?).ok();
-    items(version, "/resources").iter().map(checked).collect()
+    version.resources().iter().map(checked).collect()
 }
 
 /// An `APIResourceDiscovery`. This server describes its own kinds with it too.

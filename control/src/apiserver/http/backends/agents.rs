@@ -74,7 +74,7 @@ impl Backends {
                 format!("node {node_name} has not published the address of its agent"),
             )
         };
-        agent_address(&self.api.get(key, false).await?).ok_or_else(missing)
+        agent_address(&self.api.get(key).await?).ok_or_else(missing)
     }
 
     async fn send_to_agent(
@@ -117,11 +117,12 @@ pub(crate) fn is_kubelet(node: &Value) -> bool {
 
 /// Address of a node agent's HTTPS server.
 pub(crate) fn agent_address(node: &Value) -> Option<SocketAddr> {
-    let status = &node["status"];
-    let port =
-        u16::try_from(status["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64()?).ok()?;
+    let status = core_v1::Node::of(node).status();
+    // The view would read a missing port as 0.
+    let endpoint = status.daemon_endpoints().kubelet_endpoint().json();
+    let port = u16::try_from(endpoint["Port"].as_u64()?).ok()?;
 
-    let addresses = core_v1::NodeStatus::of(status).addresses();
+    let addresses = status.addresses();
     let ip = addresses
         .iter()
         .filter(|a| a.type_() == "InternalIP")

@@ -34,7 +34,7 @@ use tokio::time::Instant;
 use super::Backends;
 use super::pool::{Backend, Clients, Pool, Remote, Trust};
 use super::services::Server;
-use crate::apiserver::api::{ObjectKey, Timeout, Webhooks};
+use crate::apiserver::api::{CallError, ObjectKey, Timeout, Webhooks};
 use crate::http_client::{PROXIES, to_outside};
 use crate::limits;
 
@@ -288,7 +288,7 @@ impl Backends {
         };
 
         let key = ObjectKey::core("pods", Some(namespace), name);
-        let pod = self.api.get(key, false).await.map_err(|it| it.message)?;
+        let pod = self.api.get(key).await.map_err(|it| it.message)?;
         let node = core_v1::Pod::of(&pod).spec().node_name();
         let stream = self.pod_stream(node, namespace, name, *port).await;
         Ok(stream.map_err(|error| error.message)?)
@@ -414,10 +414,15 @@ pub(crate) struct WebhookClient(pub(crate) Weak<Backends>);
 
 #[async_trait]
 impl Webhooks for WebhookClient {
-    async fn post(&self, config: &Value, body: &Value, timeout: Timeout) -> Result<Value, String> {
-        let backends = self.0.upgrade().ok_or("the server is shutting down")?;
+    async fn post(
+        &self,
+        config: &Value,
+        body: &Value,
+        timeout: Timeout,
+    ) -> Result<Value, CallError> {
+        let backends = self.0.upgrade().ok_or(CallError::ShuttingDown)?;
         let answer = backends.post_review(config, body, timeout).await;
-        answer.map_err(|error| error.to_string())
+        answer.map_err(|error| CallError::Request(error.into()))
     }
 }
 

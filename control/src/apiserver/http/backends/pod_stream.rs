@@ -41,7 +41,7 @@ impl Backends {
         port: u16,
     ) -> Result<Box<dyn Io>, ApiError> {
         let key = ObjectKey::core("nodes", None, node);
-        if !agents::is_kubelet(&self.api.get(key, false).await?) {
+        if !agents::is_kubelet(&self.api.get(key).await?) {
             let request =
                 Request::get(format!("/connect/{namespace}/{name}/{port}")).header(UPGRADE, "tcp");
             return Ok(Box::new(TokioIo::new(self.upgrade(node, request).await?)));

@@ -19,6 +19,7 @@ use serde_json::Value;
 use super::Backends;
 use crate::apiserver::api::{ObjectKey, core_kind};
 use crate::apiserver::watch_cache::Filter;
+use crate::known::{KindName, ServiceType};
 
 /// The label by which an EndpointSlice belongs to a Service.
 pub(crate) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
@@ -40,7 +41,7 @@ impl Backends {
         key: ObjectKey<'_>,
         port: &str,
     ) -> Result<(Value, u16), ApiError> {
-        let service = self.api.get(key, false).await?;
+        let service = self.api.get(key).await?;
         let pods = self
             .endpoints(&service, port)
             .await?
@@ -56,7 +57,7 @@ impl Backends {
             name: &name,
             ..key
         };
-        Ok((self.api.get(pod, false).await?, port))
+        Ok((self.api.get(pod).await?, port))
     }
 
     /// The external name or a random ready endpoint of a Service, and its port.
@@ -73,12 +74,12 @@ impl Backends {
         {
             return Ok(found);
         }
-        self.server_of(&self.api.get(key, false).await?, port).await
+        self.server_of(&self.api.get(key).await?, port).await
     }
 
     async fn server_of(&self, service: &Value, port: u16) -> Result<(Server, u16), ApiError> {
         let spec = core_v1::Service::of(service).spec();
-        if spec.type_() == "ExternalName" {
+        if ServiceType::parse(spec.type_()) == Some(ServiceType::ExternalName) {
             return Ok((Server::Host(spec.external_name().to_owned()), port));
         }
 
@@ -133,7 +134,7 @@ fn ready_endpoints(slice: &Value, port_name: &str) -> Vec<(Server, u16)> {
 
     let server = |endpoint: discovery_v1::Endpoint<'_>| {
         let target = endpoint.target_ref();
-        if target.kind() == "Pod"
+        if KindName::parse(target.kind()) == Some(KindName::Pod)
             && ["", slice.metadata().namespace()].contains(&target.namespace())
         {
             return Some(Server::Pod(target.name().to_owned()));

@@ -19,6 +19,7 @@ use crate::apiserver::http::resources::objects::response_format;
 use crate::apiserver::http::route::ResourcePath;
 use crate::apiserver::http::{Call, HandlerResult, list_body, respond};
 use crate::apiserver::watch_cache::{Entry, Filter};
+use crate::known::CoreResource;
 use crate::limits;
 
 impl Backends {
@@ -67,7 +68,7 @@ impl Backends {
     }
 
     async fn measure(&self, kind: &Kind, objects: &[Value]) -> Vec<Value> {
-        let is_node = kind.resource == "nodes";
+        let is_node = CoreResource::parse(&kind.resource) == Some(CoreResource::Nodes);
         let node_of = |object: &Value| {
             if is_node {
                 typed::metadata(object).name().to_owned()

@@ -28,6 +28,33 @@ pub(super) struct OwnRequest<'a> {
     pub exchange: &'a Exchange,
 }
 
+/// What a request asks for.
+#[derive(Clone, Copy)]
+enum OwnRoute {
+    Upgrade,
+    User(UserPath),
+    CopyVolume,
+    AdoptCopy,
+    VolumeReferences,
+    /// A [`MachineCall`], or nothing that exists.
+    Machine,
+}
+
+impl OwnRoute {
+    fn of(method: &Method, path: &str) -> Self {
+        match (method, path) {
+            (&Method::POST, "upgrade") => Self::Upgrade,
+            (&Method::POST, "volumes/copy") => Self::CopyVolume,
+            (&Method::POST, "volumes/adopt") => Self::AdoptCopy,
+            (&Method::POST, "volumes/references") => Self::VolumeReferences,
+            (&Method::GET | &Method::POST, _) => {
+                UserPath::parse(path).map_or(Self::Machine, Self::User)
+            }
+            _ => Self::Machine,
+        }
+    }
+}
+
 /// What `kontiki history`, `undo` and `ui` ask for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum UserPath {
@@ -64,41 +91,44 @@ impl HttpServer {
             ..
         } = request;
 
-        if method == Method::POST && path == "upgrade" {
-            let answer = self.upgrades().answer(user, &exchange.peer, body);
-            return answer.boxed().await;
-        }
-
         // Read the body before taking a seat. Otherwise clients that never finish their requests
         // could block joins.
-        let body = body::receive(body, limits::LARGE_BODY_SIZE).await?;
+        let receive = |body| body::receive(body, limits::LARGE_BODY_SIZE);
+        let seat = || self.inner.seats.take(user, attributes);
 
-        if matches!(*method, Method::GET | Method::POST)
-            && let Some(path) = UserPath::parse(path)
-        {
-            return self.serve_user(path, request, &body).boxed().await;
+        match OwnRoute::of(method, path) {
+            OwnRoute::Upgrade => {
+                let answer = self.upgrades().answer(user, &exchange.peer, body);
+                answer.boxed().await
+            }
+            OwnRoute::User(path) => {
+                let body = receive(body).await?;
+                self.serve_user(path, request, &body).boxed().await
+            }
+            OwnRoute::CopyVolume => {
+                let body = receive(body).await?;
+                let _seat = seat().await?;
+                self.inner.gate.authorize(user, attributes).await?;
+                self.copy_volume(&body).boxed().await
+            }
+            OwnRoute::AdoptCopy => {
+                let body = receive(body).await?;
+                let _seat = seat().await?;
+                self.inner.gate.authorize(user, attributes).await?;
+                self.adopt_copy(&body).boxed().await
+            }
+            OwnRoute::VolumeReferences => {
+                let body = receive(body).await?;
+                let refusal = || ApiError::new(403, "Forbidden", "only a node may ask for this");
+                let node = node_name(user).ok_or_else(refusal)?;
+                let _seat = seat().await?;
+                self.volume_references(node, &body).boxed().await
+            }
+            OwnRoute::Machine => {
+                let body = receive(body).await?;
+                self.serve_machine(request, &body).await
+            }
         }
-
-        if method == Method::POST && path == "volumes/copy" {
-            let _seat = self.inner.seats.take(user, attributes).await?;
-            self.inner.gate.authorize(user, attributes).await?;
-            return self.copy_volume(&body).boxed().await;
-        }
-
-        if method == Method::POST && path == "volumes/adopt" {
-            let _seat = self.inner.seats.take(user, attributes).await?;
-            self.inner.gate.authorize(user, attributes).await?;
-            return self.adopt_copy(&body).boxed().await;
-        }
-
-        if method == Method::POST && path == "volumes/references" {
-            let refusal = || ApiError::new(403, "Forbidden", "only a node may ask for this");
-            let node = node_name(user).ok_or_else(refusal)?;
-            let _seat = self.inner.seats.take(user, attributes).await?;
-            return self.volume_references(node, &body).boxed().await;
-        }
-
-        self.serve_machine(request, &body).await
     }
 
     /// Serves a user's command. History and undo authorize by the objects that they read.

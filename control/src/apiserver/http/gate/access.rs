@@ -121,7 +121,7 @@ impl Gate {
         let name = join_token::object_name(id);
         let key = ObjectKey::core("secrets", Some(join_token::NAMESPACE), &name);
 
-        match self.api.get(key, false).await {
+        match self.api.get(key).await {
             Ok(object) => Ok(Some(object)),
             Err(error) if error.code == 404 => Ok(None),
             Err(error) => Err(error),

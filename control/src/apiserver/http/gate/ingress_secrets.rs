@@ -91,7 +91,8 @@ fn names(ingress: &Value, secret: &str) -> bool {
 }
 
 fn has_users_in(ingress: &Value, secret: &str) -> bool {
-    let ingress = serde_json::from_value(json!({"metadata": ingress["metadata"]}));
+    let metadata = typed::metadata(ingress).json();
+    let ingress = serde_json::from_value(json!({"metadata": metadata}));
     ingress
         .ok()
         .and_then(|ingress| Access::of(&ingress).basic)

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::Gate;
 use crate::apiserver::http::backends::outgoing::OutgoingError;
+use crate::views::views;
 use crate::{clock, limits};
 
 #[derive(Debug)]
@@ -23,6 +24,14 @@ pub(crate) struct KnownProvider {
     /// When the keys were last requested. Its lock makes sure that only one request does so at a
     /// time.
     requested: tokio::sync::Mutex<Option<Instant>>,
+}
+
+views! {
+    /// OpenID Connect Discovery 1.0, section 3.
+    ProviderMetadata {
+        issuer "/issuer": &'a Value,
+        jwks_uri "/jwks_uri": Option<&'a str>,
+    }
 }
 
 /// Why a provider's keys cannot be fetched.
@@ -156,15 +165,15 @@ impl Gate {
             )
         };
         let configuration = get(issuer.discovery_url.clone().unwrap_or_else(well_known)).await?;
+        let configuration = ProviderMetadata(&configuration);
+
         // OpenID Connect Discovery 1.0, section 4.3: the issuers must be identical.
-        let named = &configuration["issuer"];
+        let named = configuration.issuer();
         if *named != *issuer.url {
             return Err(FetchError::OtherIssuer(named.clone()));
         }
 
-        let keys = configuration["jwks_uri"]
-            .as_str()
-            .ok_or(FetchError::NoKeys)?;
+        let keys = configuration.jwks_uri().ok_or(FetchError::NoKeys)?;
         Ok(Keys::new(&get(keys.to_owned()).await?))
     }
 }

@@ -7,9 +7,10 @@ use kontiki_auth::authentication::token_review;
 use kontiki_auth::authentication::webhook::Accepted;
 use kontiki_auth::authorization::review::AccessReview;
 use kontiki_auth::authorization::{Decision, review};
-use kontiki_kinds::catalog::{Kind, User};
+use kontiki_kinds::catalog::{Kind, User, group_version};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{authentication_v1, authorization_v1};
+use kontiki_schema::typed::{authentication_v1, authorization_v1, meta_v1};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Gate;
@@ -17,6 +18,59 @@ use super::access::with_credentials;
 use crate::apiserver::http::route::ResourcePath;
 use crate::apiserver::http::{Call, HandlerResult, body, negotiate, respond};
 use crate::clock;
+use crate::object::AnyObject;
+
+/// The resources that answer a question, and store nothing.
+#[derive(Clone, Copy, Serialize)]
+enum ReviewKind {
+    #[serde(rename = "SelfSubjectReview")]
+    SelfSubject,
+    #[serde(rename = "TokenReview")]
+    Token,
+    #[serde(rename = "SelfSubjectAccessReview")]
+    SelfSubjectAccess,
+    #[serde(rename = "SelfSubjectRulesReview")]
+    SelfSubjectRules,
+    #[serde(rename = "SubjectAccessReview")]
+    SubjectAccess,
+    #[serde(rename = "LocalSubjectAccessReview")]
+    LocalSubjectAccess,
+}
+
+impl ReviewKind {
+    fn of(path: &ResourcePath) -> Option<Self> {
+        Some(match (&*path.group, &*path.resource, &path.namespace) {
+            ("authentication.k8s.io", "selfsubjectreviews", None) => Self::SelfSubject,
+            ("authentication.k8s.io", "tokenreviews", None) => Self::Token,
+            ("authorization.k8s.io", "selfsubjectaccessreviews", None) => Self::SelfSubjectAccess,
+            ("authorization.k8s.io", "selfsubjectrulesreviews", None) => Self::SelfSubjectRules,
+            ("authorization.k8s.io", "subjectaccessreviews", None) => Self::SubjectAccess,
+            ("authorization.k8s.io", "localsubjectaccessreviews", Some(_)) => {
+                Self::LocalSubjectAccess
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// A review as it is answered.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Answer<'a> {
+    kind: ReviewKind,
+    api_version: String,
+    metadata: Value,
+    #[serde(skip_serializing_if = "Value::is_null")]
+    spec: &'a Value,
+    status: Value,
+}
+
+#[derive(Serialize)]
+struct AccessStatus {
+    allowed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+}
 
 impl Gate {
     /// Handles a POST to a resource that is not stored: a review, otherwise 404.
@@ -29,62 +83,64 @@ impl Gate {
     ) -> HandlerResult {
         negotiate::refuse_table(&call.headers)?;
         let review = body::created(call, kind, body).await?;
-        let spec = &review["spec"];
+        let spec = AnyObject(&review).spec();
 
-        let (kind, status) = match (
-            path.group.as_str(),
-            path.resource.as_str(),
-            path.namespace.as_deref(),
-        ) {
-            ("authentication.k8s.io", "selfsubjectreviews", None) => {
-                ("SelfSubjectReview", json!({"userInfo": call.user.info()}))
-            }
-            ("authentication.k8s.io", "tokenreviews", None) => {
-                ("TokenReview", self.review_token(spec).await?)
-            }
-            ("authorization.k8s.io", "selfsubjectaccessreviews", None) => (
-                "SelfSubjectAccessReview",
-                self.review_access(&call.user, spec).await?,
-            ),
-            ("authorization.k8s.io", "selfsubjectrulesreviews", None) => {
+        let kind = ReviewKind::of(path).ok_or_else(ApiError::unknown_resource)?;
+        let namespace = path.namespace.as_deref();
+        let status = self
+            .review_status(kind, &call.user, namespace, spec)
+            .await?;
+
+        let (mut metadata, spec) = match kind {
+            // Upstream answers with a new object.
+            ReviewKind::SelfSubjectRules => (json!({}), &json!({})),
+            _ => (json!({"creationTimestamp": null}), spec),
+        };
+        if let Some(namespace) = namespace {
+            meta_v1::ObjectMeta::edit(&mut metadata)
+                .namespace()
+                .set(namespace);
+        }
+
+        let answer = Answer {
+            kind,
+            api_version: group_version(&path.group, &path.version),
+            metadata,
+            spec,
+            status,
+        };
+        Ok(respond::json(StatusCode::CREATED, &json!(answer)))
+    }
+
+    /// `namespace` is that of the request's path.
+    async fn review_status(
+        &self,
+        kind: ReviewKind,
+        caller: &User,
+        namespace: Option<&str>,
+        spec: &Value,
+    ) -> Result<Value, ApiError> {
+        match kind {
+            ReviewKind::SelfSubject => Ok(json!({"userInfo": caller.info()})),
+            ReviewKind::Token => self.review_token(spec).await,
+            ReviewKind::SelfSubjectAccess => self.review_access(caller, spec).await,
+            ReviewKind::SelfSubjectRules => {
                 let namespace = authorization_v1::SelfSubjectRulesReviewSpec::of(spec).namespace();
                 if namespace.is_empty() {
                     return Err(ApiError::bad_request("no namespace on request"));
                 }
-                (
-                    "SelfSubjectRulesReview",
-                    review::rules(&call.user, namespace, self.api.admission().policy()),
-                )
+                Ok(review::rules(
+                    caller,
+                    namespace,
+                    self.api.admission().policy(),
+                ))
             }
-            ("authorization.k8s.io", "subjectaccessreviews", None) => (
-                "SubjectAccessReview",
-                self.review_access(&review::subject(spec)?, spec).await?,
-            ),
-            ("authorization.k8s.io", "localsubjectaccessreviews", Some(namespace)) => {
-                review::check(spec, Some(namespace))?;
-                (
-                    "LocalSubjectAccessReview",
-                    self.review_access(&review::subject(spec)?, spec).await?,
-                )
+            ReviewKind::SubjectAccess => self.review_access(&review::subject(spec)?, spec).await,
+            ReviewKind::LocalSubjectAccess => {
+                review::check(spec, namespace)?;
+                self.review_access(&review::subject(spec)?, spec).await
             }
-            _ => return Err(ApiError::unknown_resource()),
-        };
-
-        let api_version = kontiki_kinds::catalog::group_version(&path.group, &path.version);
-        let mut answer = json!({"kind": kind, "apiVersion": api_version, "metadata": {"creationTimestamp": null}});
-        if kind == "SelfSubjectRulesReview" {
-            // Upstream answers with a new object.
-            answer["metadata"] = json!({});
-            answer["spec"] = json!({});
-        } else if !spec.is_null() {
-            answer["spec"] = spec.clone();
         }
-
-        if let Some(namespace) = &path.namespace {
-            answer["metadata"]["namespace"] = namespace.as_str().into();
-        }
-        answer["status"] = status;
-        Ok(respond::json(StatusCode::CREATED, &answer))
     }
 
     async fn review_access(&self, user: &User, spec: &Value) -> Result<Value, ApiError> {
@@ -93,18 +149,18 @@ impl Gate {
         let request = review.attributes();
         let (decision, reason) = self.explain(user, &request).await?;
         let roles = self.api.admission().policy();
-        Ok(match decision {
-            Decision::Allowed => match reason.or_else(|| roles.reason(user, &request)) {
-                Some(reason) => json!({"allowed": true, "reason": reason}),
-                None => json!({"allowed": true}),
+
+        let status = match decision {
+            Decision::Allowed => AccessStatus {
+                allowed: true,
+                reason: reason.or_else(|| roles.reason(user, &request)),
             },
-            Decision::Denied(why) | Decision::Unrelated(why) if why.is_empty() => {
-                json!({"allowed": false})
-            }
-            Decision::Denied(why) | Decision::Unrelated(why) => {
-                json!({"allowed": false, "reason": why})
-            }
-        })
+            Decision::Denied(why) | Decision::Unrelated(why) => AccessStatus {
+                allowed: false,
+                reason: Some(why).filter(|why| !why.is_empty()),
+            },
+        };
+        Ok(json!(status))
     }
 
     async fn review_token(&self, spec: &Value) -> Result<Value, ApiError> {

@@ -15,7 +15,7 @@ use http::Response;
 use http_body::{Frame, SizeHint};
 use kontiki_auth::authentication::user::BOOTSTRAP_PREFIX;
 use kontiki_auth::authentication::{Credentials, bearer_token};
-use kontiki_auth::authorization::Attributes;
+use kontiki_auth::authorization::{Attributes, Verb};
 use kontiki_auth::join_token;
 use kontiki_encodings::jwt;
 use kontiki_schema::status::ApiError;
@@ -78,7 +78,7 @@ impl Session {
             _ => Token::Foreign,
         };
 
-        let is_watch = request.verb() == "watch";
+        let is_watch = Verb::parse(request.verb()) == Verb::Watch;
         // A webhook may accept a token after the time that it states.
         let expires_s = jwt::unverified_claims(text)
             .and_then(|claims| claims["exp"].as_u64())

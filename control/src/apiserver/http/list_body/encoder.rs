@@ -16,6 +16,7 @@ use crate::apiserver::api::Items;
 use crate::apiserver::http::negotiate::{self, Encoding, Format};
 use crate::apiserver::http::respond;
 use crate::apiserver::watch_cache::Entry;
+use crate::object::without_type;
 use crate::{clock, limits};
 
 #[derive(Clone)]
@@ -223,13 +224,6 @@ impl View {
     fn repeats_type(&self) -> bool {
         self.kind.strategy.custom().is_some()
     }
-}
-
-pub(super) fn without_type(mut object: Value) -> Value {
-    if let Value::Object(fields) = &mut object {
-        fields.retain(|name, _| name != "kind" && name != "apiVersion");
-    }
-    object
 }
 
 fn json_head(empty: &Value) -> Vec<u8> {

@@ -4,9 +4,9 @@ use kontiki_kinds::verbs::table::{self, Include};
 use kontiki_schema::{Gvk, yaml};
 use serde_json::Value;
 
-use super::encoder::without_type;
 use super::*;
 use crate::apiserver::watch_cache::WatchCache;
+use crate::object::without_type;
 
 const MIB: usize = 1 << 20;
 

@@ -14,6 +14,7 @@ use kube::ResourceExt as _;
 use serde_json::json;
 
 use crate::apiserver::api::{ObjectKey, core_kind};
+use crate::apiserver::conditions::NodeCondition;
 use crate::apiserver::http::{HandlerResult, HttpServer, respond};
 
 impl HttpServer {
@@ -29,7 +30,7 @@ impl HttpServer {
 
         let api = &self.inner.api;
         // The node takes a 404 for a server without this route.
-        let node = api.get(ObjectKey::core("nodes", None, node_name), false);
+        let node = api.get(ObjectKey::core("nodes", None, node_name));
         let node = node
             .await
             .map_err(|error| ApiError::internal(error.message))?;
@@ -84,11 +85,7 @@ impl HttpServer {
             .iter()
             .filter(|node| node.label(HOSTNAME) == host_of(volume));
 
-        on_host.any(|node| {
-            let node = node.object();
-            let mut conditions = core_v1::Node::of(&node).status().conditions().iter();
-            conditions.any(|it| it.type_() == "Ready" && it.status() == "True")
-        })
+        on_host.any(|node| NodeCondition::Ready.holds_for(&node.object()))
     }
 
     /// Any node can give itself the volume's host name as its label, so the node that has this name

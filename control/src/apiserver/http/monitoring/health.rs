@@ -20,13 +20,60 @@ use crate::apiserver::api::List;
 use crate::apiserver::http::resources::objects::response_format;
 use crate::apiserver::http::{Call, HandlerResult, list_body, respond};
 use crate::apiserver::watch_cache::{Entry, Filter};
+use crate::storage::StoreFailure;
 use crate::{clock, limits};
 
-const CONTROLLERS: &str = "controllers";
-const ETCD: &str = "etcd";
-const INFORMER_SYNC: &str = "informer-sync";
-const ROLES: &str = "poststarthook/rbac/bootstrap-roles";
-const SHUTDOWN: &str = "shutdown";
+#[derive(Clone, Copy)]
+enum Check {
+    Ping,
+    /// It cannot fail, since logging drops lines rather than block.
+    Log,
+    Etcd,
+    InformerSync,
+    /// A step of upstream's start, by its name.
+    Start(&'static str),
+    Controllers,
+    Shutdown,
+}
+
+impl Check {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ping => "ping",
+            Self::Log => "log",
+            Self::Etcd => "etcd",
+            Self::InformerSync => "informer-sync",
+            Self::Start(step) => step,
+            Self::Controllers => "controllers",
+            Self::Shutdown => "shutdown",
+        }
+    }
+}
+
+/// Why a check has failed.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("etcd failed: {0}")]
+    Store(StoreFailure),
+    #[error("etcd did not answer in time")]
+    StoreTimeout,
+    #[error("informer not started yet: {resource}")]
+    CacheNotReady { resource: String },
+    #[error("not finished")]
+    Starting,
+    #[error("{0}")]
+    Controllers(String),
+    #[error("process is shutting down")]
+    ShuttingDown,
+}
+
+/// What a report says about a check. It withholds reasons, because everyone may ask.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Passed,
+    Failed,
+    Excluded,
+}
 
 /// Upstream's names. Controllers and scheduler run in the server that leads the store, so they
 /// share its health.
@@ -34,7 +81,8 @@ const COMPONENTS: [&str; 3] = ["controller-manager", "etcd-0", "scheduler"];
 
 /// Upstream's names for the steps of its start, which scripts wait for. Here, all pass when the
 /// server has started.
-const START: [&str; 18] = [
+const START: [&str; 19] = [
+    "poststarthook/rbac/bootstrap-roles",
     "poststarthook/start-apiserver-admission-initializer",
     "poststarthook/generic-apiserver-start-informers",
     "poststarthook/storage-readiness",
@@ -55,17 +103,26 @@ const START: [&str; 18] = [
     "poststarthook/apiservice-openapi-controller",
 ];
 
-/// The checks of an endpoint. `log` cannot fail, since logging drops lines rather than block.
-fn checks(endpoint: &str) -> Vec<&'static str> {
+fn checks(endpoint: &str) -> Vec<Check> {
+    let first = [Check::Ping, Check::Log, Check::Etcd];
+    let start = START.map(Check::Start);
+
     match endpoint {
         "readyz" => [
-            &["ping", "log", ETCD, INFORMER_SYNC, ROLES][..],
-            &START,
-            &[CONTROLLERS, SHUTDOWN],
+            &first[..],
+            &[Check::InformerSync],
+            &start,
+            &[Check::Controllers, Check::Shutdown],
         ]
         .concat(),
-        _ => [&["ping", "log", ETCD, ROLES][..], &START].concat(),
+        _ => [&first[..], &start].concat(),
     }
+}
+
+fn find_check(endpoint: &str, name: &str) -> Option<Check> {
+    checks(endpoint)
+        .into_iter()
+        .find(|check| check.name() == name)
 }
 
 impl Monitoring {
@@ -83,16 +140,18 @@ impl Monitoring {
             let excluded = values("exclude");
 
             let mut results = Vec::new();
-            for name in checks(endpoint) {
-                let result = if excluded.contains(&name) {
-                    None
+            for check in checks(endpoint) {
+                let outcome = if excluded.contains(&check.name()) {
+                    Outcome::Excluded
+                } else if self.check(check).await.is_ok() {
+                    Outcome::Passed
                 } else {
-                    Some(self.check(name).await)
+                    Outcome::Failed
                 };
-                results.push((name, result));
+                results.push((check.name(), outcome));
             }
             report(endpoint, &results, &excluded, !values("verbose").is_empty())
-        } else if checks(endpoint).contains(&check) {
+        } else if let Some(check) = find_check(endpoint, check) {
             match self.check(check).await {
                 Ok(()) => (StatusCode::OK, "ok".to_owned()),
                 Err(why) => (
@@ -120,10 +179,11 @@ impl Monitoring {
         );
 
         // Readiness includes the checks of the other endpoints.
-        for name in checks("readyz") {
-            let value = f64::from(u8::from(self.check(name).await.is_ok()));
+        for check in checks("readyz") {
+            let name = check.name();
+            let value = f64::from(u8::from(self.check(check).await.is_ok()));
             for endpoint in ["healthz", "livez", "readyz"] {
-                if checks(endpoint).contains(&name) {
+                if find_check(endpoint, name).is_some() {
                     page.add(&[("name", name), ("type", endpoint)], value);
                 }
             }
@@ -150,7 +210,7 @@ impl Monitoring {
     ) -> HandlerResult {
         let format = response_format(call)?;
         let options = ListOptions::parse(kind, &call.query)?;
-        let health = self.check(ETCD).await;
+        let health = self.check(Check::Etcd).await.map_err(|why| why.to_string());
 
         match name {
             Some(name) if !COMPONENTS.contains(&name) => {
@@ -180,49 +240,45 @@ impl Monitoring {
         }
     }
 
-    async fn check(&self, name: &str) -> Result<(), String> {
+    async fn check(&self, check: Check) -> Result<(), Failure> {
         let api = &self.api;
-        match name {
-            ETCD => {
-                match tokio::time::timeout(limits::HEALTH_CHECK_TIMEOUT, api.storage().revision())
-                    .await
-                {
-                    Ok(Ok(_)) => Ok(()),
-                    Ok(Err(error)) => Err(format!("etcd failed: {error}")),
-                    Err(_) => Err("etcd did not answer in time".to_owned()),
+        match check {
+            Check::Etcd => {
+                let revision = api.storage().revision();
+                match tokio::time::timeout(limits::HEALTH_CHECK_TIMEOUT, revision).await {
+                    Ok(read) => read.map(drop).map_err(Failure::Store),
+                    Err(_) => Err(Failure::StoreTimeout),
                 }
             }
-            INFORMER_SYNC => match api.caches().not_ready() {
-                Some(resource) => Err(format!("informer not started yet: {resource}")),
+            Check::InformerSync => match api.caches().not_ready() {
+                Some(resource) => Err(Failure::CacheNotReady { resource }),
                 None => Ok(()),
             },
             // Storing the roles takes the longest.
-            _ if (name == ROLES || START.contains(&name))
-                && !api.admission().has_default_roles() =>
-            {
-                Err("not finished".to_owned())
-            }
-            CONTROLLERS => self.controllers.check(Instant::now()),
-            SHUTDOWN if self.shutdown.is_cancelled() => Err("process is shutting down".to_owned()),
-            _ => Ok(()),
+            Check::Start(_) if !api.admission().has_default_roles() => Err(Failure::Starting),
+            Check::Controllers => self
+                .controllers
+                .check(Instant::now())
+                .map_err(Failure::Controllers),
+            Check::Shutdown if self.shutdown.is_cancelled() => Err(Failure::ShuttingDown),
+            Check::Ping | Check::Log | Check::Start(_) | Check::Shutdown => Ok(()),
         }
     }
 }
 
-/// The response of an endpoint. `None` is a check that was excluded. Reasons are withheld, because
-/// everyone may ask.
+/// The response of an endpoint.
 fn report(
     endpoint: &str,
-    results: &[(&str, Option<Result<(), String>>)],
+    results: &[(&str, Outcome)],
     excluded: &[&str],
     is_verbose: bool,
 ) -> (StatusCode, String) {
     let mut text = String::new();
-    for (name, result) in results {
-        text.push_str(&match result {
-            None => format!("[+]{name} excluded: ok\n"),
-            Some(Ok(())) => format!("[+]{name} ok\n"),
-            Some(Err(_)) => format!("[-]{name} failed: reason withheld\n"),
+    for (name, outcome) in results {
+        text.push_str(&match outcome {
+            Outcome::Excluded => format!("[+]{name} excluded: ok\n"),
+            Outcome::Passed => format!("[+]{name} ok\n"),
+            Outcome::Failed => format!("[-]{name} failed: reason withheld\n"),
         });
     }
 
@@ -246,7 +302,7 @@ fn report(
 
     if results
         .iter()
-        .any(|(_, result)| matches!(result, Some(Err(_))))
+        .any(|(_, outcome)| *outcome == Outcome::Failed)
     {
         return (
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -266,11 +322,7 @@ mod tests {
 
     #[test]
     fn responses_match_upstreams() {
-        let (good, bad) = (|| Some(Ok(())), || Some(Err("a secret".to_owned())));
-        let check = |results: &[(&str, Option<Result<(), String>>)],
-                     excluded: &[&str],
-                     is_verbose,
-                     expected| {
+        let check = |results: &[(&str, Outcome)], excluded: &[&str], is_verbose, expected| {
             let (code, text) = report("readyz", results, excluded, is_verbose);
             assert_eq!((code.as_u16(), text.as_str()), expected);
         };
@@ -279,25 +331,25 @@ mod tests {
         let excluded = "[+]ping ok\n[+]etcd excluded: ok\n\
                         warn: some health checks cannot be excluded: no matches for \"a\",\"b\"\nreadyz check passed\n";
         check(
-            &[("ping", good()), ("etcd", good())],
+            &[("ping", Outcome::Passed), ("etcd", Outcome::Passed)],
             &[],
             false,
             (200, "ok"),
         );
         check(
-            &[("ping", good()), ("etcd", good())],
+            &[("ping", Outcome::Passed), ("etcd", Outcome::Passed)],
             &[],
             true,
             (200, passed),
         );
         check(
-            &[("ping", good()), ("etcd", bad())],
+            &[("ping", Outcome::Passed), ("etcd", Outcome::Failed)],
             &[],
             false,
             (500, failed),
         );
         check(
-            &[("ping", good()), ("etcd", None)],
+            &[("ping", Outcome::Passed), ("etcd", Outcome::Excluded)],
             &["etcd", "b", "a"],
             true,
             (200, excluded),

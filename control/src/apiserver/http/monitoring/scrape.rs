@@ -10,10 +10,10 @@ use kontiki_auth::pki;
 use kontiki_controllers;
 use kontiki_encodings::metrics::{Page, standard};
 use kontiki_scheduler;
-use kontiki_schema::typed::core_v1;
 
 use super::Monitoring;
 use crate::apiserver::api::core_kind;
+use crate::apiserver::conditions::NodeCondition;
 use crate::apiserver::http::gate::certificates;
 use crate::apiserver::http::{aggregation, respond};
 use crate::limits;
@@ -94,20 +94,10 @@ impl Monitoring {
 
         for entry in nodes {
             let node = entry.object();
-            let conditions = core_v1::Node::of(&node).status().conditions();
-            for name in [
-                "Ready",
-                "DiskPressure",
-                "MemoryPressure",
-                "PIDPressure",
-                "NetworkUnavailable",
-            ] {
-                let is_true = conditions
-                    .iter()
-                    .any(|one| one.type_() == name && one.status() == "True");
+            for condition in NodeCondition::ALL {
                 page.add(
-                    &[("condition", name), ("node", &entry.name)],
-                    f64::from(u8::from(is_true)),
+                    &[("condition", condition.name()), ("node", &entry.name)],
+                    f64::from(u8::from(condition.holds_for(&node))),
                 );
             }
         }

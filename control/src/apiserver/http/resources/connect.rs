@@ -18,6 +18,7 @@ use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::verbs::list::{Query, flag};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::core_v1;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -36,6 +37,25 @@ static UPGRADE_HEADERS: [HeaderName; 6] = [
     HeaderName::from_static("x-stream-protocol-version"),
 ];
 
+/// The fields of `PodExecOptions`, `PodAttachOptions` and `PodPortForwardOptions`.
+#[derive(Serialize)]
+struct Options<'a> {
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stdin: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stdout: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stderr: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    tty: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    container: Option<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    command: Vec<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ports: Vec<Value>,
+}
+
 impl Resources {
     pub(crate) async fn connect(
         &self,
@@ -48,7 +68,7 @@ impl Resources {
         self.admit_request(call, Operation::Connect, key, subresource, &mut options)
             .await?;
 
-        let pod = self.api.get(key, false).await?;
+        let pod = self.api.get(key).await?;
         let pod_path = format!("{}/{}", key.namespace.unwrap_or_default(), key.name);
         let path = match subresource {
             "portforward" => format!("/portForward/{pod_path}"),
@@ -132,8 +152,7 @@ const FLAGS: [(&str, &str); 4] = [
     ("tty", "tty"),
 ];
 
-/// The query as `PodExecOptions`, `PodAttachOptions` or `PodPortForwardOptions`, which admission
-/// sees and may change.
+/// The query as [`Options`], which admission sees and may change.
 fn options(query: &Vec<(String, String)>) -> Value {
     let values = |name: &'static str| {
         query
@@ -147,23 +166,18 @@ fn options(query: &Vec<(String, String)>) -> Value {
             .map_or_else(|_| json!(port), Value::from)
     };
 
-    let mut options = json!({});
-    for (name, _) in FLAGS.into_iter().filter(|(name, _)| flag(query, name)) {
-        options[name] = true.into();
-    }
-    if let Some(container) = query.param("container") {
-        options["container"] = container.into();
-    }
-    if query.param("command").is_some() {
-        options["command"] = values("command").collect();
-    }
-    if query.param("ports").is_some() {
-        options["ports"] = values("ports")
+    json!(Options {
+        stdin: flag(query, "stdin"),
+        stdout: flag(query, "stdout"),
+        stderr: flag(query, "stderr"),
+        tty: flag(query, "tty"),
+        container: query.param("container"),
+        command: values("command").collect(),
+        ports: values("ports")
             .flat_map(|list| list.split(','))
             .map(port)
-            .collect();
-    }
-    options
+            .collect(),
+    })
 }
 
 /// The options in the kubelet's words.

@@ -8,7 +8,7 @@ use kontiki_kinds::catalog::policy::eviction::{self, Eviction};
 use kontiki_kinds::catalog::{self, Context, Target};
 use kontiki_kinds::verbs::{DeleteOptions, check_preconditions, check_type_of};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{self, core_v1};
+use kontiki_schema::typed::{self, core_v1, policy_v1};
 use serde_json::{Value, json};
 
 use super::Resources;
@@ -16,12 +16,13 @@ use super::objects::write_options;
 use crate::apiserver::api::{ObjectKey, WriteOptions};
 use crate::apiserver::http::{Call, HandlerResult, body, respond};
 use crate::limits;
+use crate::object::AnyObject;
 
 impl Resources {
     pub(crate) async fn evict(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let mut eviction = body::plain(&call.headers, &body::read(call, body).await?)?;
         // Older clients still send the beta version, which has the same fields.
-        if eviction["apiVersion"] == "policy/v1beta1" {
+        if AnyObject(&eviction).api_version() == Some("policy/v1beta1") {
             eviction["apiVersion"] = "policy/v1".into();
         }
         check_type_of("policy", "v1", "Eviction", &mut eviction)?;
@@ -35,7 +36,8 @@ impl Resources {
         let write = self
             .admit_request(call, Operation::Create, key, "eviction", &mut eviction)
             .await?;
-        let mut options = DeleteOptions::from_body(&eviction["deleteOptions"])?;
+        let given = policy_v1::Eviction::of(&eviction).delete_options();
+        let mut options = DeleteOptions::from_body(given.json())?;
         options.dry_run |= write.dry_run;
 
         // NodeRestriction judges the deletion, which comes only after a budget has been spent.
@@ -49,7 +51,7 @@ impl Resources {
             .api
             .cache(catalog::kind("policy", "poddisruptionbudgets"));
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
-            let pod = self.api.get(key, false).await?;
+            let pod = self.api.get(key).await?;
             // Before a budget is spent on a pod that is not meant.
             check_preconditions(key.kind, &pod, &options)?;
 
@@ -144,6 +146,10 @@ fn with_condition(pod: &Value, now: &str) -> Value {
         "type": "DisruptionTarget", "status": "True", "lastProbeTime": null, "lastTransitionTime": now,
         "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
     }));
-    pod["status"]["conditions"] = conditions.into();
+    core_v1::Pod::edit(&mut pod)
+        .status()
+        .create()
+        .conditions()
+        .set_items(conditions);
     pod
 }

@@ -19,6 +19,7 @@ use crate::apiserver::http::backends::agents::escaped;
 use crate::apiserver::http::websocket::Handshake;
 use crate::apiserver::http::{Call, HandlerResult, respond};
 use crate::limits::POD_MESSAGE_SIZE_MAX;
+use crate::object::ErrorBody;
 
 /// Annotation that names the default container.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -37,7 +38,7 @@ const FORWARDED_PARAMETERS: [&str; 7] = [
 impl Resources {
     pub(crate) async fn log(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
         check_options(&call.query, key.name)?;
-        let pod = self.api.get(key, false).await?;
+        let pod = self.api.get(key).await?;
         let container = container(&pod, call.query.param("container").unwrap_or_default())?;
 
         let node_name = core_v1::Pod::of(&pod).spec().node_name();
@@ -164,7 +165,7 @@ async fn agent_error(response: Response<Body>) -> ApiError {
 
     let message = serde_json::from_str::<Value>(&body)
         .ok()
-        .and_then(|status| status["message"].as_str().map(str::to_owned))
+        .and_then(|status| ErrorBody(&status).message().map(str::to_owned))
         .unwrap_or(body);
     match code.as_u16() {
         404 => ApiError::new(404, "NotFound", message),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::header::USER_AGENT;
 use http::{Method, StatusCode};
-use kontiki_auth::authorization::{Attributes, ResourceRequest};
+use kontiki_auth::authorization::{Attributes, ResourceRequest, Verb};
 use kontiki_controllers::io::JOB_VERSION;
 use kontiki_kinds::catalog::{Context, Kind, Target, metrics};
 use kontiki_kinds::verbs::list::{
@@ -16,7 +16,7 @@ use kontiki_kinds::verbs::{DeleteOptions, check_uid, set_meta};
 use kontiki_scheduler::epoch;
 use kontiki_schema::apply::Versions;
 use kontiki_schema::status::{ApiError, FieldError};
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, meta_v1};
 use serde_json::{Value, json};
 
 use super::Resources;
@@ -24,6 +24,9 @@ use crate::apiserver::api::{ObjectKey, Removed, WriteOptions};
 use crate::apiserver::http::body::FieldValidation;
 use crate::apiserver::http::route::{self, ResourcePath};
 use crate::apiserver::http::{Call, HandlerResult, body, dispatch, list_body, negotiate, respond};
+use crate::apiserver::subresource::Subresource;
+use crate::known::CoreResource;
+use crate::object::AnyObject;
 use crate::{clock, limits};
 
 /// Derives the object to write from the current one, if there is any.
@@ -35,7 +38,7 @@ impl Resources {
         &self,
         call: Call,
         path: &ResourcePath,
-        verb: &str,
+        verb: Verb,
         body: Body,
     ) -> HandlerResult {
         let kind = &self
@@ -60,7 +63,8 @@ impl Resources {
         if path.subresource.is_none() {
             check_verb(kind, verb)?;
         }
-        if kind.strategy.custom().is_some() && path.subresource.as_deref() != Some("scale") {
+        if kind.strategy.custom().is_some() && path.known_subresource() != Some(Subresource::Scale)
+        {
             negotiate::refuse_protobuf(&call.headers)?;
         }
 
@@ -68,20 +72,14 @@ impl Resources {
         if kind.group == metrics::GROUP && path.subresource.is_none() {
             return self.backends.usage(&call, kind, path).await;
         }
-        if kind.group.is_empty()
-            && kind.resource == "componentstatuses"
-            && path.subresource.is_none()
-        {
+        let core = CoreResource::of(kind);
+        if core == Some(CoreResource::ComponentStatuses) && path.subresource.is_none() {
             return self
                 .monitoring
                 .component_statuses(&call, kind, path.name.as_deref())
                 .await;
         }
-        if kind.group.is_empty()
-            && kind.resource == "bindings"
-            && path.namespace.is_some()
-            && path.name.is_none()
-        {
+        if core == Some(CoreResource::Bindings) && path.namespace.is_some() && path.name.is_none() {
             return self
                 .bind(&call, path.namespace.as_deref(), None, body)
                 .await;
@@ -110,11 +108,11 @@ impl Resources {
         call: Call,
         kind: &Arc<Kind>,
         namespace: Option<&str>,
-        verb: &str,
+        verb: Verb,
         body: Body,
     ) -> HandlerResult {
         match verb {
-            "list" => {
+            Verb::List => {
                 let options = ListOptions::parse(kind, &call.query)?;
                 let format = response_format(&call)?;
                 let list = self
@@ -128,14 +126,14 @@ impl Resources {
                 }
                 list_body::response(&call, kind, list, format).await
             }
-            "watch" => self.watch(&call, kind, namespace, None).await,
+            Verb::Watch => self.watch(&call, kind, namespace, None).await,
             // Across namespaces, objects can only be read.
             _ if kind.namespaced && namespace.is_none() => Err(match kind.strategy.custom() {
                 Some(_) => ApiError::unknown_resource(),
                 None => ApiError::method_not_allowed(),
             }),
-            "create" => self.create(call, kind, namespace, body).await,
-            "deletecollection" => self.delete_collection(call, kind, namespace, body).await,
+            Verb::Create => self.create(call, kind, namespace, body).await,
+            Verb::DeleteCollection => self.delete_collection(call, kind, namespace, body).await,
             _ => Err(ApiError::method_not_allowed()),
         }
     }
@@ -219,16 +217,16 @@ impl Resources {
         }
     }
 
-    async fn item(&self, call: Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
+    async fn item(&self, call: Call, key: ObjectKey<'_>, verb: Verb, body: Body) -> HandlerResult {
         match verb {
-            "get" => self.get(&call, key).await,
-            "watch" => {
+            Verb::Get => self.get(&call, key).await,
+            Verb::Watch => {
                 self.watch(&call, key.kind, key.namespace, Some(key.name))
                     .await
             }
-            "update" => self.replace(&call, key, Target::Main, body).await,
-            "patch" => self.patch(&call, key, Target::Main, body).await,
-            "delete" => self.delete(&call, key, body).await,
+            Verb::Update => self.replace(&call, key, Target::Main, body).await,
+            Verb::Patch => self.patch(&call, key, Target::Main, body).await,
+            Verb::Delete => self.delete(&call, key, body).await,
             _ => Err(ApiError::method_not_allowed()),
         }
     }
@@ -253,7 +251,10 @@ impl Resources {
             Some(revision) => api.cache(key.kind).wait_for(revision).await?,
         }
 
-        let object = api.get(key, revision.is_some()).await?;
+        let object = match revision {
+            Some(_) => api.get_cached(key).await?,
+            None => api.get(key).await?,
+        };
         Ok(respond::object(StatusCode::OK, key.kind, &object, format))
     }
 
@@ -325,7 +326,7 @@ impl Resources {
             }
 
             self.authorize_create(call, key).await?;
-            check_verb(key.kind, "create")?;
+            check_verb(key.kind, Verb::Create)?;
             let ctx = clock::context(&call.user);
             let mut new = self
                 .api
@@ -377,7 +378,8 @@ impl Resources {
             }
             Removed::Marked(object) => {
                 // Only this old way to ask for a cascade gets 202. Other clients do not expect it.
-                let code = match orphan_parameter(call).or(document["orphanDependents"].as_bool()) {
+                let in_body = meta_v1::DeleteOptions::of(&document).orphan_dependents();
+                let code = match orphan_parameter(call).or(in_body) {
                     Some(false) => StatusCode::ACCEPTED,
                     Some(true) | None => StatusCode::OK,
                 };
@@ -387,13 +389,13 @@ impl Resources {
     }
 }
 
-fn check_verb(kind: &Kind, verb: &str) -> Result<(), ApiError> {
-    let is_served = kind.verbs.iter().any(|served| served == verb);
+fn check_verb(kind: &Kind, verb: Verb) -> Result<(), ApiError> {
+    let is_served = kind.verbs.iter().any(|served| served == verb.name());
     match (kind.strategy.custom(), verb) {
         _ if is_served => Ok(()),
         // Discovery no longer offers any writes, but finalizers must still be removable.
-        (Some(_), "update" | "patch") => Ok(()),
-        (Some(_), "create") => {
+        (Some(_), Verb::Update | Verb::Patch) => Ok(()),
+        (Some(_), Verb::Create) => {
             let why = "create not allowed while custom resource definition is terminating";
             Err(ApiError::forbidden(&kind.group, &kind.resource, "", why))
         }
@@ -403,11 +405,12 @@ fn check_verb(kind: &Kind, verb: &str) -> Result<(), ApiError> {
 
 async fn delete_body(call: &Call, body: Body) -> Result<Value, ApiError> {
     let document = body::plain(&call.headers, &body::read(call, body).await?)?;
-    if let Some(other) = document["kind"]
-        .as_str()
+    let typed = AnyObject(&document);
+    if let Some(other) = typed
+        .kind()
         .filter(|kind| !matches!(*kind, "" | "DeleteOptions"))
     {
-        let version = document["apiVersion"].as_str().unwrap_or("meta.k8s.io/v1");
+        let version = typed.api_version().unwrap_or("meta.k8s.io/v1");
         return Err(ApiError::bad_request(format!(
             "no kind {other:?} is registered for version {version:?}"
         )));

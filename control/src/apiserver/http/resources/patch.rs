@@ -10,6 +10,7 @@ use kontiki_kinds::verbs;
 use kontiki_kinds::verbs::list::Query;
 use kontiki_schema::apply::without_managed_fields;
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed;
 use kontiki_schema::{Gvk, patch, strict};
 use serde_json::Value;
 
@@ -164,7 +165,8 @@ impl<'a> Patch<'a> {
         // managedFields are often most of an object, and are copied only for a patch that edits
         // them.
         let copy = |patch: &Value| {
-            let mut named = patch["metadata"]
+            let mut named = typed::metadata(patch)
+                .json()
                 .as_object()
                 .into_iter()
                 .flatten()

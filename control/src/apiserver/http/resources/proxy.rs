@@ -155,7 +155,7 @@ impl Resources {
 
         match key.kind.resource.as_str() {
             "nodes" => {
-                let node = self.api.get(named, false).await?;
+                let node = self.api.get(named).await?;
                 let agent = agents::agent_address(&node)
                     .ok_or_else(|| ApiError::bad_request("no addresses for hostname"))?;
                 match target.port {
@@ -183,7 +183,7 @@ impl Resources {
                 pod_backend(&pod, port, target.is_https)
             }
             _ => {
-                let pod = self.api.get(named, false).await?;
+                let pod = self.api.get(named).await?;
                 let port = match target.port {
                     "" => first_port(&pod).unwrap_or(if target.is_https { 443 } else { 80 }),
                     port => port.parse().map_err(|_| invalid())?,

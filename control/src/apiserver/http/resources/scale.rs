@@ -2,6 +2,7 @@
 
 use axum::body::Body;
 use http::StatusCode;
+use kontiki_auth::authorization::Verb;
 use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_kinds::catalog::{Kind, SCALE, Target};
@@ -19,6 +20,15 @@ use crate::apiserver::api::{ObjectKey, WriteOptions};
 use crate::apiserver::http::negotiate::media_type;
 use crate::apiserver::http::{Call, HandlerResult, body, respond};
 use crate::clock;
+use crate::object::copy_metadata_field;
+use crate::views::views;
+
+views! {
+    /// Unlike the view of `autoscaling/v1`, this tells absent replicas from zero.
+    Scale {
+        replicas "/spec/replicas": &'a Value,
+    }
+}
 
 /// The body of a write.
 enum Change<'a> {
@@ -32,12 +42,12 @@ impl Resources {
         &self,
         call: &Call,
         key: ObjectKey<'_>,
-        verb: &str,
+        verb: Verb,
         body: Body,
     ) -> HandlerResult {
         let format = response_format(call)?;
         let object = match verb {
-            "get" => self.api.get(key, false).await?,
+            Verb::Get => self.api.get(key).await?,
             _ => {
                 self.write_scale(call, key, verb, &body::read(call, body).await?)
                     .await?
@@ -53,15 +63,15 @@ impl Resources {
         &self,
         call: &Call,
         key: ObjectKey<'_>,
-        verb: &str,
+        verb: Verb,
         raw: &[u8],
     ) -> Result<Value, ApiError> {
         let gvk = SCALE.gvk();
         let change = match (verb, media_type(&call.headers)) {
-            ("patch", apply::MEDIA_TYPE) => {
+            (Verb::Patch, apply::MEDIA_TYPE) => {
                 Change::Apply(apply::configuration(call, key, &gvk, raw)?)
             }
-            ("patch", format) => {
+            (Verb::Patch, format) => {
                 check_media_type(key.kind, format)?;
                 Change::Patch(Patch::parse(format, raw)?)
             }
@@ -76,7 +86,7 @@ impl Resources {
 
         // The request's timeout ends the retries.
         loop {
-            let mut object = self.api.get(key, false).await?;
+            let mut object = self.api.get(key).await?;
             let present = scale_of(key.kind, &object)?;
             let mut wanted = match &change {
                 Change::Replace(scale) => scale.clone(),
@@ -145,7 +155,7 @@ fn merge(
     let api_version = kind.api_version();
     let now = clock::context(&options.user).now;
     let mut configuration = json!({"apiVersion": api_version, "kind": kind.kind, "metadata": {"name": typed::metadata(object).name()}});
-    if !applied["spec"]["replicas"].is_null() {
+    if !Scale(applied).replicas().is_null() {
         configuration["spec"] = json!({});
         kind.strategy.apply_scale(&mut configuration, applied)?;
     }
@@ -159,21 +169,17 @@ fn merge(
         &writer,
         force,
     )?;
-    set_meta(
-        object,
-        "managedFields",
-        merged["metadata"].get("managedFields").cloned(),
-    );
+    copy_metadata_field(&merged, object, "managedFields");
 
     let mut scale = scale_of(kind, object)?;
     // Replicas that their last owner gives up are gone, which for a Scale means zero.
     scale["spec"]["replicas"] = kind
         .strategy
         .scale(&merged)
-        .map_or(json!(0), |new| new["spec"]["replicas"].clone());
+        .map_or(json!(0), |new| Scale(&new).replicas().clone());
     // The client's values are preconditions of the write.
     for field in ["namespace", "uid", "resourceVersion"] {
-        if let Some(given) = applied["metadata"].get(field) {
+        if let Some(given) = typed::metadata(applied).json().get(field) {
             set_meta(&mut scale, field, Some(given.clone()));
         }
     }

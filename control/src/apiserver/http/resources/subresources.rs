@@ -4,6 +4,7 @@ use axum::body::Body;
 use http::StatusCode;
 use kontiki_auth::admission::node_restriction;
 use kontiki_auth::authentication::token_request;
+use kontiki_auth::authorization::Verb;
 use kontiki_kinds::admission::{Operation, pod_topology_labels};
 use kontiki_kinds::catalog::core::{namespace, pod};
 use kontiki_kinds::catalog::{Context, Target, group_version};
@@ -20,6 +21,7 @@ use super::Resources;
 use super::objects::{response_format, write_options};
 use crate::apiserver::api::{ObjectKey, WriteOptions, core_kind};
 use crate::apiserver::http::{Call, HandlerResult, body, respond};
+use crate::apiserver::subresource::Subresource;
 use crate::clock;
 
 impl Resources {
@@ -28,34 +30,41 @@ impl Resources {
         call: Call,
         key: ObjectKey<'_>,
         subresource: &str,
-        verb: &str,
+        verb: Verb,
         body: Body,
     ) -> HandlerResult {
         let kind = key.kind;
         let served = kind
             .subresource(subresource)
             .ok_or_else(ApiError::unknown_resource)?;
-        if subresource != "proxy" && !served.verbs.iter().any(|served| served == verb) {
+        let known = Subresource::parse(subresource);
+        if known != Some(Subresource::Proxy)
+            && !served.verbs.iter().any(|served| served == verb.name())
+        {
             return Err(ApiError::method_not_allowed());
         }
 
         if let Some(target) = Target::of_subresource(subresource) {
             return match verb {
-                "update" => self.replace(&call, key, target, body).await,
-                "patch" => self.patch(&call, key, target, body).await,
+                Verb::Update => self.replace(&call, key, target, body).await,
+                Verb::Patch => self.patch(&call, key, target, body).await,
                 _ => self.get(&call, key).await,
             };
         }
-        match (subresource, verb) {
-            ("finalize", _) => self.finalize(&call, key, body).await,
-            ("binding", _) => self.bind(&call, key.namespace, Some(key.name), body).await,
-            ("eviction", _) => self.evict(&call, key, body).await,
-            ("scale", _) => self.scale(&call, key, verb, body).await,
-            ("token", _) => self.token(&call, key, body).await,
-            ("log", _) => self.log(&call, key).await,
-            ("exec" | "attach" | "portforward", _) => self.connect(&call, key, subresource).await,
-            ("proxy", _) => self.proxy(&call, key, body).await,
-            _ => Err(ApiError::method_not_allowed()),
+        match known {
+            Some(Subresource::Finalize) => self.finalize(&call, key, body).await,
+            Some(Subresource::Binding) => {
+                self.bind(&call, key.namespace, Some(key.name), body).await
+            }
+            Some(Subresource::Eviction) => self.evict(&call, key, body).await,
+            Some(Subresource::Scale) => self.scale(&call, key, verb, body).await,
+            Some(Subresource::Token) => self.token(&call, key, body).await,
+            Some(Subresource::Log) => self.log(&call, key).await,
+            Some(Subresource::Exec | Subresource::Attach | Subresource::PortForward) => {
+                self.connect(&call, key, subresource).await
+            }
+            Some(Subresource::Proxy) => self.proxy(&call, key, body).await,
+            Some(Subresource::Status) | None => Err(ApiError::method_not_allowed()),
         }
     }
 
@@ -202,10 +211,8 @@ impl Resources {
         let namespace = key.namespace.unwrap_or_default();
         let spec = authentication_v1::TokenRequest::of(&request).spec();
         let reference = spec.bound_object_ref();
-        let (account, bound) = tokio::join!(
-            self.api.get(key, false),
-            self.bound_object(namespace, reference)
-        );
+        let (account, bound) =
+            tokio::join!(self.api.get(key), self.bound_object(namespace, reference));
         let account = account?;
         let bound = bound?;
         let uid = typed::metadata(&account).uid();
@@ -263,6 +270,6 @@ impl Resources {
         };
 
         let key = ObjectKey::core(resource, namespace, reference.name());
-        self.api.get(key, false).await.map(Some)
+        self.api.get(key).await.map(Some)
     }
 }

@@ -15,6 +15,7 @@ use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::verbs::list::{Query as _, WatchOptions, flag};
 use kontiki_kinds::verbs::table;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::meta_v1;
 use serde_json::{Value, json};
 use tokio::time::{Interval, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
@@ -27,10 +28,40 @@ use crate::apiserver::http::protobuf::IsWatch;
 use crate::apiserver::http::websocket::Handshake;
 use crate::apiserver::http::{Call, HandlerResult, respond};
 use crate::apiserver::watch_cache::{Entry, WatchCache, WatchEvent, Watcher, metadata_of};
-use crate::{clock, limits};
+use crate::limits;
 
 /// What surrounds the object of an event, at most.
 const EVENT_FRAME: &str = "{\"type\":\"MODIFIED\",\"object\":}\n";
+
+#[derive(Clone, Copy)]
+enum EventType {
+    Added,
+    Modified,
+    Deleted,
+    Bookmark,
+    Error,
+}
+
+impl EventType {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Added => "ADDED",
+            Self::Modified => "MODIFIED",
+            Self::Deleted => "DELETED",
+            Self::Bookmark => "BOOKMARK",
+            Self::Error => "ERROR",
+        }
+    }
+}
+
+/// What a bookmark tells the client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Bookmark {
+    /// It has seen all changes up to this revision.
+    Progress,
+    /// It has all initial objects.
+    InitialEnd,
+}
 
 /// State of an open watch.
 struct WatchResponse {
@@ -198,7 +229,7 @@ impl WatchResponse {
 
         let mut out = BytesMut::new();
         if std::mem::take(&mut self.initial_end) {
-            self.bookmark(&mut out, true);
+            self.bookmark(&mut out, Bookmark::InitialEnd);
             return Some(out.freeze());
         }
 
@@ -208,13 +239,13 @@ impl WatchResponse {
                 () = &mut self.ends => {
                     self.done = true;
                     // A last bookmark lets the client resume from a recent revision.
-                    if self.bookmarks.is_some() && self.bookmark(&mut out, false) {
+                    if self.bookmarks.is_some() && self.bookmark(&mut out, Bookmark::Progress) {
                         return Some(out.freeze());
                     }
                     return None;
                 }
                 () = tick(&mut self.bookmarks) => {
-                    if self.bookmark(&mut out, false) {
+                    if self.bookmark(&mut out, Bookmark::Progress) {
                         return Some(out.freeze());
                     }
                 }
@@ -259,10 +290,10 @@ impl WatchResponse {
     }
 
     fn write_change(&mut self, out: &mut BytesMut, event: &WatchEvent) {
-        let kind = match event {
-            WatchEvent::Added(_) => "ADDED",
-            WatchEvent::Modified(_) => "MODIFIED",
-            WatchEvent::Deleted(..) => "DELETED",
+        let type_ = match event {
+            WatchEvent::Added(_) => EventType::Added,
+            WatchEvent::Modified(_) => EventType::Modified,
+            WatchEvent::Deleted(..) => EventType::Deleted,
         };
         let object = encode_object(
             &self.kind,
@@ -271,26 +302,28 @@ impl WatchResponse {
             revision_of(event),
             &mut self.columns_sent,
         );
-        write_event(out, kind, &object);
+        write_event(out, type_, &object);
     }
 
     /// Writes a bookmark, unless the client has no use for it.
-    fn bookmark(&mut self, out: &mut BytesMut, initial_end: bool) -> bool {
+    fn bookmark(&mut self, out: &mut BytesMut, bookmark: Bookmark) -> bool {
         let revision = self.watcher.revision();
         let is_wanted = revision > self.last_bookmark || (self.repeats_bookmarks && revision > 0);
-        if !is_wanted && !initial_end {
+        if !is_wanted && bookmark == Bookmark::Progress {
             return false;
         }
         self.last_bookmark = revision;
 
         let mut metadata =
             json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
-        if initial_end {
-            metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
+        if bookmark == Bookmark::InitialEnd {
+            let mut metadata = meta_v1::ObjectMeta::edit(&mut metadata);
+            let mut annotations = metadata.annotations().create();
+            annotations.entry("k8s.io/initial-events-end").set("true");
         }
         let empty = json!({"kind": &self.kind.kind, "apiVersion": self.kind.api_version(), "metadata": metadata});
         let object = formatted(&self.kind, self.format, empty, &mut self.columns_sent);
-        write_event(out, "BOOKMARK", &respond::encoded(&object));
+        write_event(out, EventType::Bookmark, &respond::encoded(&object));
         true
     }
 }
@@ -339,8 +372,7 @@ fn formatted(kind: &Kind, format: Format, object: Value, columns_sent: &mut bool
         Format::Json => object,
         Format::Partial(version) => table::partial(&object, version),
         Format::Table(version, include) => {
-            let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
-            let mut made = table::table(kind, version, metadata, &[object], include, &clock::now());
+            let mut made = respond::table_of(kind, &object, version, include);
             if std::mem::replace(columns_sent, true) {
                 made["columnDefinitions"] = Value::Null;
             }
@@ -349,10 +381,10 @@ fn formatted(kind: &Kind, format: Format, object: Value, columns_sent: &mut bool
     }
 }
 
-fn write_event(out: &mut BytesMut, kind: &str, object: &[u8]) {
+fn write_event(out: &mut BytesMut, type_: EventType, object: &[u8]) {
     out.reserve(object.len() + EVENT_FRAME.len());
     out.extend_from_slice(b"{\"type\":\"");
-    out.extend_from_slice(kind.as_bytes());
+    out.extend_from_slice(type_.name().as_bytes());
     out.extend_from_slice(b"\",\"object\":");
     out.extend_from_slice(object);
     out.extend_from_slice(b"}\n");
@@ -360,6 +392,10 @@ fn write_event(out: &mut BytesMut, kind: &str, object: &[u8]) {
 
 fn error_event(error: &ApiError) -> Bytes {
     let mut out = BytesMut::new();
-    write_event(&mut out, "ERROR", &respond::encoded(&error.to_status()));
+    write_event(
+        &mut out,
+        EventType::Error,
+        &respond::encoded(&error.to_status()),
+    );
     out.freeze()
 }

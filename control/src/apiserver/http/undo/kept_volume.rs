@@ -22,6 +22,7 @@ use super::Undoing;
 use super::writes::VOLUMES;
 use crate::apiserver::api::{WriteOptions, core_kind};
 use crate::history::{Subject, Verb};
+use crate::known::ReclaimPolicy;
 use crate::{clock, limits};
 
 pub(super) struct KeptVolume {
@@ -120,7 +121,9 @@ impl Undoing<'_> {
         let is_going = |volume: &PersistentVolume| {
             let spec = volume.spec.as_ref();
             let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
-            directory_of(volume).is_some() && holder(volume) == uid && policy == Some("Delete")
+            directory_of(volume).is_some()
+                && holder(volume) == uid
+                && policy.and_then(ReclaimPolicy::parse) == Some(ReclaimPolicy::Delete)
         };
         let mut failure = None;
         let wait = async {

@@ -11,11 +11,12 @@ use serde_json::{Value, json};
 use super::super::history::{access, newest};
 use super::super::{HandlerResult, respond};
 use super::writes::{Goal, Obstacle, Prepared};
-use super::{Undoing, decode};
+use super::{Mode, Undoing, decode};
 use crate::history::mistake::{Histories, Selected, is_container, may_matter, select};
 use crate::history::restore::{deletion_start, standing};
 use crate::history::{Change, LeftOut, Mistake, Recovery, Step, Subject, Undo, Verb};
 use crate::limits;
+use crate::object::ErrorBody;
 
 /// Where the records of a mistake are.
 struct Range {
@@ -48,9 +49,9 @@ impl Undoing<'_> {
             has_hidden,
             ..Recovery::default()
         };
-        for Selected { history, versions } in
-            select(&mistake, &histories).map_err(|why| ApiError::new(409, "Conflict", why))?
-        {
+        let selected = select(&mistake, &histories)
+            .map_err(|why| ApiError::new(409, "Conflict", why.to_string()))?;
+        for Selected { history, versions } in selected {
             let Change { subject, write, .. } = &history[0];
             recovery.has_cascade |=
                 !matches!(&mistake, Mistake::Deletion(named) if named == subject);
@@ -214,7 +215,7 @@ impl Undoing<'_> {
         };
         // A dry run cannot see the steps before it, so its refusal is only a warning.
         if !is_coming(namespace)
-            && let Some(refusal) = self.write(&prepared, true).await?
+            && let Some(refusal) = self.write(&prepared, Mode::DryRun).await?
         {
             let why = message(refusal, subject.is_secret()).await;
             prepared
@@ -240,7 +241,7 @@ async fn message(refusal: Response<Body>, is_secret: bool) -> String {
         .await
         .unwrap_or_default();
     let status: Value = serde_json::from_slice(&body).unwrap_or_default();
-    match status["message"].as_str() {
+    match ErrorBody(&status).message() {
         Some(message) if !is_secret => message.to_owned(),
         _ => reason,
     }

@@ -10,20 +10,21 @@ use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::catalog::json_fields::{set_meta, text};
 use kontiki_schema::apply::inherit_owners;
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, core_v1};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::super::history::access;
 use super::super::{local_volumes, respond};
-use super::Undoing;
 use super::kept_volume::KeptVolume;
+use super::{Mode, Undoing};
 use crate::apiserver::api::{ObjectKey, core_kind};
 use crate::history::delta::{essence, mask};
 use crate::history::identity::{self, Surroundings, Volume};
 use crate::history::mistake::is_container;
 use crate::history::restore::{self, Past, RestoreError};
 use crate::history::{Change, Point, Restoration, Subject, Undo};
+use crate::known::ReclaimPolicy;
 use crate::plan::helm::ReleaseName;
 
 pub(super) const VOLUMES: &str = "persistentvolumes";
@@ -79,8 +80,11 @@ pub(super) struct Write {
 }
 
 impl Write {
-    pub(super) fn request(&self, is_dry: bool) -> Result<Request<Body>, ApiError> {
-        let dry_run = if is_dry { "&dryRun=All" } else { "" };
+    pub(super) fn request(&self, mode: Mode) -> Result<Request<Body>, ApiError> {
+        let dry_run = match mode {
+            Mode::DryRun => "&dryRun=All",
+            Mode::Write => "",
+        };
         let content_type = match self.method {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
@@ -238,8 +242,9 @@ impl Undoing<'_> {
 
         if subject.resource == VOLUMES && !exists {
             let volume = local_volumes::typed(past.object.clone())?;
-            let policy = text(&past.object, "/spec/persistentVolumeReclaimPolicy");
-            if policy == "Delete" && self.find_data(&volume).await?.is_some() {
+            let spec = core_v1::PersistentVolume::of(&past.object).spec();
+            let policy = ReclaimPolicy::parse(spec.persistent_volume_reclaim_policy());
+            if policy == Some(ReclaimPolicy::Delete) && self.find_data(&volume).await?.is_some() {
                 return Ok(Err(Obstacle::FollowsClaim));
             }
         }
@@ -360,7 +365,7 @@ impl Undoing<'_> {
         name: &str,
     ) -> Result<Option<Value>, ApiError> {
         let key = ObjectKey::new(kind, kind.namespaced.then_some(namespace), name);
-        match self.server.inner.api.get(key, false).await {
+        match self.server.inner.api.get(key).await {
             Err(error) if error.code == 404 => Ok(None),
             found => found.map(Some),
         }
@@ -370,7 +375,7 @@ impl Undoing<'_> {
 /// The past object, alive and with the managers that it had.
 fn with_former_managers(past: &Past<'_>, live: Option<&Value>) -> Value {
     let recorded = past.managers().map(|managers| json!(managers));
-    let unchanged = || live?["metadata"].get("managedFields").cloned();
+    let unchanged = || typed::metadata(live?).json().get("managedFields").cloned();
 
     let mut object = past.object.clone();
     set_meta(&mut object, "managedFields", recorded.or_else(unchanged));
