@@ -25,6 +25,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 pub use self::setter::{JsonObject, Setter};
+pub use self::type_meta::{TypeMeta, TypeMetaSetter};
 use crate::json;
 
 /// What an accessor can return. A value of another type reads like an absent one: decoding has
@@ -156,6 +157,9 @@ macro_rules! view {
 
 include!(concat!(env!("OUT_DIR"), "/typed.rs"));
 
+// After the macros, which it uses.
+mod type_meta;
+
 fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
     object
         .as_object()
@@ -166,6 +170,11 @@ fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
 /// The metadata of an object of any kind, also of a custom resource.
 pub fn metadata(object: &Value) -> meta_v1::ObjectMeta<'_> {
     meta_v1::ObjectMeta::of(field(object, "metadata"))
+}
+
+/// Writes the [`metadata`] of an object of any kind.
+pub fn edit_metadata(object: &mut Value) -> meta_v1::ObjectMetaSetter<'_> {
+    Setter::of_member(object, "metadata")
 }
 
 impl<'a> core_v1::PodSpec<'a> {

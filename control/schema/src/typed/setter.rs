@@ -44,6 +44,12 @@ impl<'a, T> Setter<'a, T> {
         Self(Place::Value(json), PhantomData)
     }
 
+    pub(super) fn of_member(parent: &'a mut Value, name: &'a str) -> Self {
+        let parent = parent.as_object_mut();
+        let place = parent.map_or(Place::Nowhere, |parent| Place::Member(parent, name));
+        Self(place, PhantomData)
+    }
+
     pub(super) fn member<'b, U>(&'b mut self, name: &'b str) -> Setter<'b, U> {
         Setter(self.0.member(name), PhantomData)
     }
@@ -65,6 +71,20 @@ impl<'a, T> Setter<'a, T> {
         if let Place::Member(parent, name) = self.0 {
             parent.shift_remove(name);
         }
+    }
+
+    /// Removes the field, and returns what it had. Null if it was absent.
+    pub fn take(self) -> Value {
+        match self.0 {
+            Place::Value(value) => value.take(),
+            Place::Member(parent, name) => parent.shift_remove(name).unwrap_or_default(),
+            Place::Nowhere => Value::Null,
+        }
+    }
+
+    /// Sets a value that is JSON already, such as a part of another object.
+    pub fn set_json(mut self, value: Value) {
+        self.0.set(value);
     }
 }
 
@@ -96,6 +116,12 @@ impl<T: JsonObject> Setter<'_, T> {
         }
         Self(self.0.resolved(), PhantomData)
     }
+
+    /// Makes it an empty object, whatever it was. It keeps its position in its parent.
+    pub fn reset(mut self) -> Self {
+        self.0.set(Value::Object(Map::new()));
+        Self(self.0.resolved(), PhantomData)
+    }
 }
 
 impl<T> Setter<'_, Vec<T>> {
@@ -106,6 +132,22 @@ impl<T> Setter<'_, Vec<T>> {
 
     pub fn set_items(mut self, items: impl IntoIterator<Item: Into<Value>>) {
         self.0.set(items.into_iter().collect());
+    }
+
+    /// Returns the items, after making the list if it is absent or null. `None` if it is no list,
+    /// or its parent is absent.
+    pub fn create_items(&mut self) -> Option<&mut Vec<Value>> {
+        if !self.is_present() {
+            self.0.set(Value::Array(Vec::new()));
+        }
+        self.json_mut()?.as_array_mut()
+    }
+
+    /// Appends an item to the list of [`Self::create_items`].
+    pub fn push(mut self, item: impl Into<Value>) {
+        if let Some(items) = self.create_items() {
+            items.push(item.into());
+        }
     }
 }
 
@@ -187,6 +229,20 @@ mod tests {
         assert_eq!(
             json,
             json!({"priority": 0, "schedulerName": "other", "hostname": "web"})
+        );
+    }
+
+    #[test]
+    fn a_field_that_is_reset_keeps_its_position() {
+        let mut json = json!({"status": {"podIP": "192.0.2.1"}, "spec": {"nodeName": "a"}});
+        let mut pod = core_v1::Pod::edit(&mut json);
+        pod.status().reset().phase().set("Pending");
+        pod.spec().tolerations().push(json!({"key": "k"}));
+
+        assert_eq!(pod.spec().node_name().take(), "a");
+        assert_eq!(
+            json.to_string(),
+            r#"{"status":{"phase":"Pending"},"spec":{"tolerations":[{"key":"k"}]}}"#
         );
     }
 
