@@ -38,7 +38,7 @@ use kontiki_schema::{json, typed};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::catalog::{self, Claim, Kind, User};
+use crate::catalog::{self, Claim, Kind, Target, User};
 use crate::limits;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +99,12 @@ impl Attributes<'_> {
 
     /// Whether containers of a running pod get other requests and limits.
     pub fn resizes_pod(&self) -> bool {
-        self.subresource == "resize" && self.operation == Operation::Update
+        self.updates(Target::Resize)
+    }
+
+    /// Whether this is an update through the subresource of `target`.
+    pub(crate) fn updates(&self, target: Target) -> bool {
+        self.operation == Operation::Update && self.subresource == target.subresource()
     }
 
     /// Rejects the write.

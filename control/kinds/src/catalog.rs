@@ -18,7 +18,7 @@ mod strategy;
 mod user;
 
 // One folder per API group.
-mod admissionregistration;
+pub(crate) mod admissionregistration;
 mod apiextensions;
 pub mod apiregistration;
 pub(crate) mod apps;
@@ -45,6 +45,7 @@ mod storagemigration;
 pub mod addresses;
 mod age;
 pub(crate) mod checks;
+pub(crate) mod condition;
 mod expressions;
 mod field_rules;
 mod int_or_percent;

@@ -17,13 +17,14 @@ use std::collections::HashSet;
 use crate::catalog::json_fields::drop_nulls;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::table::Table;
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, TypeMeta};
 use kontiki_schema::{Gvk, json, nesting, stored, strict, structural};
 use serde_json::Value;
 
 pub use self::create::{
     NamespaceState, check_namespace, check_unversioned, create, finish_create, prepare_create,
 };
+pub(crate) use self::delete::DryRun;
 pub use self::delete::{DeleteOptions, Deletion, check_preconditions, delete};
 pub use self::update::{Update, check_patched_uid, finish_update, prepare_update, update};
 use crate::catalog::Kind;
@@ -63,10 +64,8 @@ pub fn prune(kind: &Kind, object: &mut Value) -> Result<Vec<String>, ApiError> {
 pub fn prune_patched(kind: &Kind, new: &mut Value, old: &Value) -> Result<Vec<String>, ApiError> {
     // The schema of a custom resource has rules for the object as a whole.
     let is_divisible = kind.strategy.custom().is_none() || differ_only_in(new, old, &["metadata"]);
-    let Some(members) = new
-        .as_object_mut()
-        .filter(|members| is_divisible && members.get("metadata").is_some_and(Value::is_object))
-    else {
+    let has_metadata = typed::metadata(new).json().is_object();
+    let Some(members) = new.as_object_mut().filter(|_| is_divisible && has_metadata) else {
         return prune(kind, new);
     };
 
@@ -129,13 +128,13 @@ pub fn check_storable(kind: &Kind, object: &Value, old: Option<&Value>) -> Resul
 /// `kind`.
 pub fn check_type(kind: &Kind, object: &mut Value) -> Result<(), ApiError> {
     // Upstream decodes a custom resource of any kind, and finds the mistake in validation.
+    let given = TypeMeta::of(object);
     if kind.strategy.custom().is_some()
-        && let Some(found) = object["kind"]
-            .as_str()
-            .filter(|found| !found.is_empty() && *found != kind.kind)
-        && object["apiVersion"] == kind.api_version()
+        && let Some(found) =
+            Some(given.kind()).filter(|found| !found.is_empty() && *found != kind.kind)
+        && given.api_version() == kind.api_version()
     {
-        let error = FieldError::invalid("kind", &object["kind"], &format!("must be {}", kind.kind));
+        let error = FieldError::invalid("kind", &found.into(), &format!("must be {}", kind.kind));
         return Err(ApiError::invalid(
             &kind.group,
             found,
@@ -242,8 +241,8 @@ fn unregistered(wanted: &Gvk, object: &serde_json::Map<String, Value>) -> Option
 
 /// Whether two objects are equal apart from their `resourceVersion`, so that no write is needed.
 pub fn same(a: &Value, b: &Value) -> bool {
-    let first = &a["metadata"];
-    let second = &b["metadata"];
+    let first = typed::metadata(a).json();
+    let second = typed::metadata(b).json();
     if !first.is_object() || !second.is_object() {
         return json::equal(a, b);
     }

@@ -67,7 +67,8 @@ impl Configuration {
                 return Err(in_entry(twice).into());
             }
 
-            all.add(entry, &load).map_err(in_entry)?;
+            all.add(entry, |path| load(path).map_err(Invalid::new))
+                .map_err(in_entry)?;
         }
         Ok(all)
     }
@@ -75,7 +76,7 @@ impl Configuration {
     fn add(
         &mut self,
         entry: &Entry,
-        load: impl Fn(&str) -> Result<String, String>,
+        load: impl Fn(&str) -> Result<String, Invalid>,
     ) -> Result<(), Invalid> {
         match (
             entry.name.as_str(),
@@ -84,7 +85,7 @@ impl Configuration {
         ) {
             ("PodSecurity", None, "") => {}
             ("PodSecurity", Some(inline), path) => {
-                self.pod_security = pod_security::Settings::read(inline)
+                self.pod_security = pod_security::Settings::parse(inline)
                     .map_err(|why| Invalid::at("configuration", why))?;
                 if !path.is_empty() {
                     self.warnings.push(format!(
@@ -94,7 +95,7 @@ impl Configuration {
             }
             ("PodSecurity", None, path) => {
                 let settings =
-                    load(path).and_then(|text| pod_security::Settings::read(&strict(&text)?));
+                    load(path).and_then(|text| pod_security::Settings::parse(&strict(&text)?));
                 self.pod_security =
                     settings.map_err(|why| Invalid::at("path", format!("{path:?}: {why}")))?;
             }
@@ -115,10 +116,10 @@ impl Configuration {
 }
 
 /// A repeated key is an error: its second value could silently weaken the first.
-fn strict<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+fn strict<T: DeserializeOwned>(text: &str) -> Result<T, Invalid> {
     match yaml::duplicates(text.as_bytes(), 1).pop() {
-        Some(duplicate) => Err(duplicate.to_string()),
-        None => yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string()),
+        Some(duplicate) => Err(Invalid::new(duplicate)),
+        None => yaml::from_slice(text.as_bytes()).map_err(Invalid::new),
     }
 }
 

@@ -1,7 +1,7 @@
 //! DefaultIngressClass: for Ingresses that name no class.
 
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{self, networking_v1};
+use kontiki_schema::typed::networking_v1;
 use serde_json::Value;
 
 use super::default_storage_class::newest;
@@ -39,12 +39,7 @@ impl Plugin for DefaultIngressClass {
             return Ok(());
         }
 
-        let is_default = |class: &&Value| {
-            typed::metadata(class)
-                .annotations()
-                .get(ingress_class::DEFAULT_ANNOTATION)
-                == Some("true")
-        };
+        let is_default = |class: &&Value| ingress_class::is_default(class);
         let classes = view.list(GROUP, "ingressclasses", None);
         if let Some(name) = newest(classes.iter().filter(is_default)) {
             object_mut(object, "spec");

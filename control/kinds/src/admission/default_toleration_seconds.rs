@@ -9,12 +9,14 @@ use kontiki_rules::fencing;
 pub use kontiki_rules::taints::DEFAULT_TOLERATION_S;
 use kontiki_rules::taints::{NOT_READY, UNREACHABLE};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::core_v1;
+use kontiki_schema::typed::{self, core_v1};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::catalog::json_fields::{object_mut, set, set_default};
+use crate::catalog::core::node::TaintEffect;
+use crate::catalog::core::pod::types::TolerationOperator;
+use crate::keyword::Keyword;
 
 #[derive(Debug)]
 pub struct DefaultTolerationSeconds;
@@ -33,33 +35,35 @@ impl Plugin for DefaultTolerationSeconds {
         if !write.is("", "pods") || write.operation == Operation::Delete {
             return Ok(());
         }
-        let Some(spec) = object_mut(object, "spec") else {
+        let mut pod = core_v1::Pod::edit(object);
+        let mut spec = pod.spec().create();
+        if !spec.json().is_object() {
             return Ok(());
-        };
+        }
 
         for key in [NOT_READY, UNREACHABLE] {
             // An empty effect or key matches all.
             let covers = |toleration: core_v1::Toleration<'_>| {
-                matches!(toleration.effect(), "NoExecute" | "")
+                (TaintEffect::NoExecute.is(toleration.effect()) || toleration.effect().is_empty())
                     && (toleration.key() == key || toleration.key().is_empty())
             };
-            if core_v1::PodSpec::of(spec).tolerations().iter().any(covers) {
+            if spec.view().tolerations().iter().any(covers) {
                 continue;
             }
 
-            set_default(spec, "tolerations", Value::Array(Vec::new()));
-            if let Some(tolerations) = spec["tolerations"].as_array_mut() {
-                tolerations.push(json!({
-                    "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": DEFAULT_TOLERATION_S,
-                }));
-            }
+            spec.tolerations().push(json!({
+                "key": key,
+                "operator": TolerationOperator::Exists.name(),
+                "effect": TaintEffect::NoExecute.name(),
+                "tolerationSeconds": DEFAULT_TOLERATION_S,
+            }));
         }
 
         if write.old.is_some_and(|old| {
             asks_for_fencing_late(core_v1::Pod::of(old), core_v1::Pod::of(object))
         }) {
-            set_default(&mut object["metadata"], "annotations", json!({}));
-            set(object, "/metadata/annotations", UNFENCED, "true");
+            let mut metadata = typed::edit_metadata(object).create();
+            metadata.annotations().create().entry(UNFENCED).set("true");
             write.warnings.add(
                 "a pod is fenced only as it asked at its start: if its node goes silent, this one is not replaced until \
                  the node returns. Set the toleration in the StatefulSet's template",

@@ -14,13 +14,17 @@ pub mod review;
 mod testing;
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::admissionregistration_v1::ValidatingWebhook;
 use serde_json::{Value, json};
 
 use super::Attributes;
+use crate::catalog::admissionregistration::types::FailurePolicy;
+use crate::keyword::Keyword;
 
 /// What to do when a webhook or a policy cannot decide: `Fail` is the default.
 pub fn fails_closed(configuration: &Value) -> bool {
-    configuration["failurePolicy"] != "Ignore"
+    // The spec of a policy has the same field.
+    !FailurePolicy::Ignore.is(ValidatingWebhook::of(configuration).failure_policy())
 }
 
 /// The error for a write that a policy denies. `reason` may be empty.

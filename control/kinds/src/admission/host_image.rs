@@ -9,7 +9,6 @@ use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::{Attributes, Plugin, View};
-use crate::catalog::json_fields::object_mut;
 
 #[derive(Debug)]
 pub struct HostImage;
@@ -28,11 +27,8 @@ impl Plugin for HostImage {
         if !write.creates("", "pods") {
             return Ok(());
         }
-        let Some(spec) = object_mut(object, "spec") else {
-            return Ok(());
-        };
 
-        let given = core_v1::PodSpec::of(spec);
+        let given = core_v1::Pod::of(object).spec();
         let is_used = given
             .containers()
             .iter()
@@ -42,13 +38,7 @@ impl Plugin for HostImage {
         if is_used && !given.volumes().iter().any(is_root) {
             let volume =
                 json!({"name": "kontiki-host-image", "hostPath": {"path": "/", "type": ""}});
-            spec["volumes"] = given
-                .volumes()
-                .as_slice()
-                .iter()
-                .cloned()
-                .chain([volume])
-                .collect();
+            core_v1::Pod::edit(object).spec().volumes().push(volume);
         }
         Ok(())
     }

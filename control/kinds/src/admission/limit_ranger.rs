@@ -8,8 +8,10 @@ use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Map, Value};
 
 use super::{Attributes, Operation, Plugin, View};
+use crate::catalog::core::limit_range::LimitType;
 use crate::catalog::json_fields::{items_mut, object_mut};
 use crate::catalog::pod_resources::{Amounts, Requirement, amounts, of_pod};
+use crate::keyword::Keyword;
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
@@ -82,7 +84,7 @@ fn set_defaults(pod: &mut Value, range: core_v1::LimitRange<'_>) {
         .spec()
         .limits()
         .iter()
-        .filter(|limit| limit.type_() == "Container")
+        .filter(|limit| LimitType::Container.is(limit.type_()))
     {
         for (defaults, given) in [
             (&mut requests, limit.default_request()),
@@ -152,8 +154,8 @@ fn fill(resources: &mut Value, field: &str, defaults: &Map<String, Value>) -> Ve
 }
 
 /// What one limit allows for one container, pod or claim.
-struct Check<'a> {
-    kind: &'a str,
+struct Check {
+    kind: LimitType,
     requests: Amounts,
     limits: Amounts,
 }
@@ -191,10 +193,10 @@ fn pod_errors(
 }
 
 /// Returns what a limit of this kind applies to, by the name of the container or pod.
-fn pod_checks<'a>(pod: core_v1::Pod<'a>, kind: &'a str) -> Vec<(&'a str, Check<'a>)> {
+fn pod_checks<'a>(pod: core_v1::Pod<'a>, kind: &str) -> Vec<(&'a str, Check)> {
     let spec = pod.spec();
-    match kind {
-        "Container" => {
+    match LimitType::parse(kind) {
+        Some(kind @ LimitType::Container) => {
             let containers = spec.containers().iter().chain(spec.init_containers());
             let of = |container: core_v1::Container<'a>| {
                 let check = Check {
@@ -206,7 +208,7 @@ fn pod_checks<'a>(pod: core_v1::Pod<'a>, kind: &'a str) -> Vec<(&'a str, Check<'
             };
             containers.map(of).collect()
         }
-        "Pod" => {
+        Some(kind @ LimitType::Pod) => {
             let check = Check {
                 kind,
                 requests: of_pod(spec, Requirement::Requests),
@@ -214,7 +216,7 @@ fn pod_checks<'a>(pod: core_v1::Pod<'a>, kind: &'a str) -> Vec<(&'a str, Check<'
             };
             vec![(pod.metadata().name(), check)]
         }
-        _ => Vec::new(),
+        Some(LimitType::PersistentVolumeClaim) | None => Vec::new(),
     }
 }
 
@@ -224,7 +226,7 @@ fn claim_errors(
     old: Option<core_v1::PersistentVolumeClaim<'_>>,
     range: core_v1::LimitRange<'_>,
 ) -> Vec<String> {
-    let kind = "PersistentVolumeClaim";
+    let kind = LimitType::PersistentVolumeClaim;
     let of = |claim: core_v1::PersistentVolumeClaim<'_>| Check {
         kind,
         requests: amounts(claim.spec().resources().requests()),
@@ -248,7 +250,7 @@ fn claim_errors(
         .spec()
         .limits()
         .iter()
-        .filter(|limit| limit.type_() == kind)
+        .filter(|limit| kind.is(limit.type_()))
     {
         for (name, min) in &changed(limit.min()) {
             errors.extend(check.below(name, *min));
@@ -260,15 +262,15 @@ fn claim_errors(
     errors
 }
 
-impl Check<'_> {
+impl Check {
     /// Each bound reads both the request and the limit, so a change of either counts.
-    fn differs(&self, old: &Check<'_>, name: &str) -> bool {
+    fn differs(&self, old: &Check, name: &str) -> bool {
         let nanos = |amounts: &Amounts| amounts.get(name).map(|amount| amount.nanos);
         nanos(&self.requests) != nanos(&old.requests) || nanos(&self.limits) != nanos(&old.limits)
     }
 
     fn below(&self, name: &str, min: Quantity) -> Option<String> {
-        let rule = format!("minimum {name} usage per {} is {min}", self.kind);
+        let rule = format!("minimum {name} usage per {} is {min}", self.kind.name());
         let Some(request) = self.requests.get(name) else {
             return Some(format!("{rule}.  No request is specified"));
         };
@@ -283,7 +285,7 @@ impl Check<'_> {
     }
 
     fn above(&self, name: &str, max: Quantity) -> Option<String> {
-        let rule = format!("maximum {name} usage per {} is {max}", self.kind);
+        let rule = format!("maximum {name} usage per {} is {max}", self.kind.name());
         let Some(limit) = self.limits.get(name) else {
             return Some(format!("{rule}.  No limit is specified"));
         };
@@ -298,7 +300,7 @@ impl Check<'_> {
     }
 
     fn request_above(&self, name: &str, max: Quantity) -> Option<String> {
-        let rule = format!("maximum {name} usage per {} is {max}", self.kind);
+        let rule = format!("maximum {name} usage per {} is {max}", self.kind.name());
         match self.requests.get(name) {
             None => Some(format!("{rule}.  No request is specified")),
             Some(request) => {
@@ -310,7 +312,7 @@ impl Check<'_> {
     fn ratio_above(&self, name: &str, max: Quantity) -> Option<String> {
         let rule = format!(
             "{name} max limit to request ratio per {} is {max}",
-            self.kind
+            self.kind.name()
         );
         let positive = |list: &Amounts| {
             list.get(name)

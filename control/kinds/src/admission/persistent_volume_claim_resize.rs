@@ -6,6 +6,8 @@ use kontiki_schema::typed::{core_v1, storage_v1};
 use serde_json::Value;
 
 use super::{Attributes, Operation, Plugin, View};
+use crate::catalog::core::persistent_volume_claim::ClaimPhase;
+use crate::keyword::Keyword;
 
 #[derive(Debug)]
 pub struct PersistentVolumeClaimResize;
@@ -36,7 +38,7 @@ impl Plugin for PersistentVolumeClaimResize {
             return Ok(());
         }
 
-        if old.status().phase() != "Bound" {
+        if !ClaimPhase::Bound.is(old.status().phase()) {
             return Err(write.forbidden("Only bound persistent volume claims can be expanded"));
         }
 

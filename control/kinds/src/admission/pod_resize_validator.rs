@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::core_v1;
+use kontiki_schema::typed::{core_v1, meta_v1};
 use serde_json::{Value, json};
 
 use super::{Attributes, Plugin, View};
+use crate::catalog::core::pod::types::OperatingSystem;
 use crate::catalog::json_fields::same;
 use crate::catalog::pod_resources::{Requirement, add, amounts, of_pod};
+use crate::keyword::Keyword;
 
 #[derive(Debug)]
 pub struct PodResizeValidator;
@@ -48,7 +50,7 @@ impl Plugin for PodResizeValidator {
             .labels()
             .get("kubernetes.io/os")
             .unwrap_or_default();
-        if !matches!(os, "" | "linux") {
+        if !os.is_empty() && !OperatingSystem::Linux.is(os) {
             let why = format!(
                 "pod resize is only supported on linux nodes, node {node_name:?} is {os:?}"
             );
@@ -101,7 +103,9 @@ fn requests(spec: core_v1::PodSpec<'_>) -> Vec<BTreeMap<String, i128>> {
 
 fn with_cause(mut error: ApiError, reason: &str) -> ApiError {
     if let Some(details) = &mut error.details {
-        details["causes"] = json!([{"reason": reason}]);
+        meta_v1::StatusDetails::edit(details)
+            .causes()
+            .set_items([json!({"reason": reason})]);
     }
     error
 }

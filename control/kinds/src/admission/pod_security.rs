@@ -12,6 +12,7 @@ use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
+use crate::keyword::{Keyword, keywords};
 
 mod baseline;
 mod checks;
@@ -48,11 +49,32 @@ const WORKLOADS: [(&str, &str, &str); 8] = [
     ("batch", "jobs", "/spec/template"),
 ];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Level {
-    Privileged,
-    Baseline,
-    Restricted,
+keywords! {
+    #[derive(Debug, PartialOrd, Ord)]
+    enum Level {
+        Privileged = "privileged",
+        Baseline = "baseline",
+        Restricted = "restricted",
+    }
+
+    /// What a violation leads to. Each mode has a standard, and labels, of its own.
+    enum Mode {
+        Enforce = "enforce",
+        Audit = "audit",
+        Warn = "warn",
+    }
+
+    enum Decision {
+        Allow = "allow",
+        Deny = "deny",
+    }
+
+    /// By what a write is exempt, in the words of the audit annotation.
+    enum Exemption {
+        Namespace = "namespace",
+        User = "user",
+        RuntimeClass = "runtimeClass",
+    }
 }
 
 /// A standard as of a minor version of Kubernetes; `None` is the latest.
@@ -133,7 +155,7 @@ impl Plugin for PodSecurity {
             );
         }
         if let Some(message) = would_violate(policy.audit, pod) {
-            tally.evaluation("deny", "audit", policy.audit);
+            tally.evaluation(Decision::Deny, Mode::Audit, policy.audit);
             write
                 .audit
                 .set(format!("{PREFIX}audit-violations"), message);
@@ -142,7 +164,7 @@ impl Plugin for PodSecurity {
         let enforced = checks::evaluate(policy.enforce, core_v1::Pod::of(pod));
         // A workload is only warned about. Its pods are rejected when they are created.
         if is_pod && !enforced.is_empty() {
-            tally.evaluation("deny", "enforce", policy.enforce);
+            tally.evaluation(Decision::Deny, Mode::Enforce, policy.enforce);
             let why = format!(
                 "violates PodSecurity \"{}\": {}",
                 policy.enforce,
@@ -151,27 +173,26 @@ impl Plugin for PodSecurity {
             return Err(write.forbidden(&why));
         }
         if is_pod {
-            tally.evaluation("allow", "enforce", policy.enforce);
+            tally.evaluation(Decision::Allow, Mode::Enforce, policy.enforce);
         }
 
         if let Some(message) = would_violate(policy.warn, pod) {
-            tally.evaluation("deny", "warn", policy.warn);
+            tally.evaluation(Decision::Deny, Mode::Warn, policy.warn);
             write.warnings.add(message);
         }
         Ok(())
     }
 }
 
-/// Says by what a write is exempt, in the words of the audit annotation.
-fn exemption(write: &Attributes<'_>, pod: &Value, settings: &Settings) -> Option<&'static str> {
+fn exemption(write: &Attributes<'_>, pod: &Value, settings: &Settings) -> Option<Exemption> {
     if settings.exempts_namespace(write.namespace.unwrap_or_default()) {
-        Some("namespace")
+        Some(Exemption::Namespace)
     } else if settings.usernames.contains(&write.user.name) {
-        Some("user")
+        Some(Exemption::User)
     } else {
         settings
             .exempts_runtime_class_of(pod)
-            .then_some("runtimeClass")
+            .then_some(Exemption::RuntimeClass)
     }
 }
 
@@ -225,19 +246,16 @@ fn validate_namespace(
 
 /// The warning for an exempt namespace whose labels ask for a standard.
 fn ignored_labels(name: &str, namespace: &Value, policy: Policy) -> Option<String> {
-    let has = |label: String| typed::metadata(namespace).labels().contains_key(&label);
-    let is_labelled =
-        |mode: &str| has(format!("{PREFIX}{mode}")) || has(format!("{PREFIX}{mode}-version"));
-    let modes = [
-        ("enforce", policy.enforce),
-        ("audit", policy.audit),
-        ("warn", policy.warn),
-    ]
-    .into_iter();
-    let asked =
-        modes.filter(|(mode, standard)| standard.level != Level::Privileged && is_labelled(mode));
-    let asked = asked
-        .map(|(mode, standard)| format!("{mode}={standard}"))
+    let has = |key: &str| label(namespace, key).is_some();
+    let is_asked = |mode: &&Mode| {
+        policy.standard(**mode).level != Level::Privileged
+            && (has(mode.name()) || has(mode.version_key()))
+    };
+
+    let asked = Mode::ALL
+        .iter()
+        .filter(is_asked)
+        .map(|mode| format!("{}={}", mode.name(), policy.standard(*mode)))
         .collect::<Vec<_>>()
         .join(", ");
     (!asked.is_empty())
@@ -312,60 +330,42 @@ impl Default for Policy {
 }
 
 impl Policy {
+    fn standard(self, mode: Mode) -> Standard {
+        match mode {
+            Mode::Enforce => self.enforce,
+            Mode::Audit => self.audit,
+            Mode::Warn => self.warn,
+        }
+    }
+
     fn allows_all(self) -> bool {
         [self.enforce, self.warn, self.audit]
             .iter()
             .all(|standard| standard.level == Level::Privileged)
     }
 
-    /// Reads the labels of a namespace. Malformed ones count as the strictest level for `enforce`,
-    /// and as none for `warn`.
+    /// Reads the labels of a namespace, and says which of them are malformed.
     fn of(namespace: &Value, defaults: Self) -> (Self, Vec<FieldError>) {
         let labels = typed::metadata(namespace).labels();
         if !labels.keys().any(|key| key.starts_with(PREFIX)) {
             return (defaults, Vec::new());
         }
 
-        let label = |name: &str| labels.get(&format!("{PREFIX}{name}"));
-        let mut policy = defaults;
         let mut errors = Vec::new();
-        let mut read = |mode: &str, standard: &mut Standard, fallback: Level| -> bool {
-            let mut invalid = |name: &str, value: &str, detail: &str| {
-                errors.push(FieldError::invalid(
-                    format!("metadata.labels[{PREFIX}{name}]"),
-                    &json!(value),
-                    detail,
-                ));
-            };
-            let level = label(mode).map(|level| (level, Level::parse(level)));
-            match level {
-                Some((_, Some(level))) => standard.level = level,
-                Some((value, None)) => {
-                    standard.level = fallback;
-                    invalid(mode, value, LEVELS);
-                }
-                None => {}
-            }
-
-            let name = format!("{mode}-version");
-            if let Some(value) = label(&name) {
-                match parse_version(value) {
-                    Some(minor) => standard.minor = minor,
-                    None => invalid(&name, value, VERSIONS),
-                }
-            }
-            matches!(level, Some((_, Some(_))))
+        let mut read = |mode| Standard::of(namespace, mode, defaults.standard(mode), &mut errors);
+        let mut policy = Self {
+            enforce: read(Mode::Enforce),
+            warn: read(Mode::Warn),
+            audit: read(Mode::Audit),
         };
-
-        let has_enforce = read("enforce", &mut policy.enforce, Level::Restricted);
-        read("warn", &mut policy.warn, Level::Privileged);
-        read("audit", &mut policy.audit, Level::Privileged);
 
         // Warnings follow the enforced level, so that a workload's author hears of its rejected
         // pods.
-        if label("warn").is_none() && has_enforce && policy.enforce.level > policy.warn.level {
+        let has_enforce = Level::parse(label(namespace, Mode::Enforce.name())).is_some();
+        let has_warn = label(namespace, Mode::Warn.name()).is_some();
+        if has_enforce && !has_warn && policy.enforce.level > policy.warn.level {
             policy.warn.level = policy.enforce.level;
-            if label("warn-version").is_none() {
+            if label(namespace, Mode::Warn.version_key()).is_none() {
                 policy.warn.minor = policy.enforce.minor;
             }
         }
@@ -373,23 +373,51 @@ impl Policy {
     }
 }
 
-impl Level {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Privileged => "privileged",
-            Self::Baseline => "baseline",
-            Self::Restricted => "restricted",
-        }
-    }
+impl Standard {
+    /// Reads the two labels of one mode. A malformed level counts as the strictest for `enforce`,
+    /// and as none for the others.
+    fn of(namespace: &Value, mode: Mode, default: Self, errors: &mut Vec<FieldError>) -> Self {
+        let mut standard = default;
+        let mut invalid = |key: &str, value: &str, detail: &str| {
+            let path = format!("metadata.labels[{PREFIX}{key}]");
+            errors.push(FieldError::invalid(path, &json!(value), detail));
+        };
 
-    fn parse(text: &str) -> Option<Self> {
-        match text {
-            "privileged" => Some(Self::Privileged),
-            "baseline" => Some(Self::Baseline),
-            "restricted" => Some(Self::Restricted),
-            _ => None,
+        if let Some(value) = label(namespace, mode.name()) {
+            standard.level = Level::parse(value).unwrap_or_else(|| {
+                invalid(mode.name(), value, LEVELS);
+                match mode {
+                    Mode::Enforce => Level::Restricted,
+                    Mode::Audit | Mode::Warn => Level::Privileged,
+                }
+            });
+        }
+
+        let key = mode.version_key();
+        if let Some(value) = label(namespace, key) {
+            match parse_version(value) {
+                Some(minor) => standard.minor = minor,
+                None => invalid(key, value, VERSIONS),
+            }
+        }
+        standard
+    }
+}
+
+impl Mode {
+    /// The key of its version, in labels and in the settings.
+    fn version_key(self) -> &'static str {
+        match self {
+            Self::Enforce => "enforce-version",
+            Self::Audit => "audit-version",
+            Self::Warn => "warn-version",
         }
     }
+}
+
+fn label<'a>(namespace: &'a Value, key: &str) -> Option<&'a str> {
+    let mut labels = typed::metadata(namespace).labels().iter();
+    labels.find_map(|(name, value)| (name.strip_prefix(PREFIX)? == key).then_some(value))
 }
 
 /// The minor version in `v1.25`; `Some(None)` for `latest`.

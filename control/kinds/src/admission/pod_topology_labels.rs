@@ -2,10 +2,11 @@
 //! the downward API.
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::{Attributes, Plugin, View};
-use crate::catalog::json_fields::{object_mut, text};
+use crate::catalog::json_fields::text;
 
 const LABELS: [&str; 2] = [
     "topology.kubernetes.io/region",
@@ -45,10 +46,9 @@ pub fn copy_labels(object: &mut Value, pointer: &str, view: &dyn View) {
         return;
     }
     for (key, value) in LABELS.map(|key| (key, view.node_label(node, key))) {
-        if let Some(value) = value
-            && let Some(labels) = object_mut(&mut object["metadata"], "labels")
-        {
-            labels[key] = value.into();
+        if let Some(value) = value {
+            let mut metadata = typed::edit_metadata(object).create();
+            metadata.labels().create().entry(key).set(value);
         }
     }
 }

@@ -47,7 +47,7 @@ impl Plugin for Priority {
                     return Ok(());
                 };
                 for field in ["priority", "preemptionPolicy"] {
-                    if let Some(value) = old["spec"].get(field) {
+                    if let Some(value) = core_v1::Pod::of(old).spec().json().get(field) {
                         set_default(spec, field, value.clone());
                     }
                 }

@@ -11,8 +11,8 @@ use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Map, Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::catalog::Kind;
 use crate::catalog::pod_resources::{Amounts, add, amounts};
+use crate::catalog::{Kind, Target};
 
 pub mod devices;
 mod ledger;
@@ -63,7 +63,7 @@ pub fn applies(write: &Attributes<'_>, view: &dyn View) -> bool {
 /// and changes none.
 pub fn keeps_scopes(write: &Attributes<'_>, object: &Value) -> bool {
     let scopes = |object| Scopes::of(&write.kind.resource, object);
-    (write.is("", "pods") || write.subresource == "status")
+    (write.is("", "pods") || write.subresource == Target::Status.subresource())
         && write.old.is_some_and(|old| scopes(old) == scopes(object))
 }
 

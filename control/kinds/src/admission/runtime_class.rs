@@ -8,7 +8,7 @@ use kontiki_schema::typed::{core_v1, node_v1};
 use serde_json::{Map, Value};
 
 use super::{Attributes, Plugin, View};
-use crate::catalog::json_fields::{object_mut, set, set_default};
+use crate::catalog::json_fields::{object_mut, set};
 use crate::catalog::pod_resources::amounts;
 
 const CLASSES: (&str, &str) = ("node.k8s.io", "runtimeclasses");
@@ -123,8 +123,8 @@ fn add_scheduling(
 
     let added: Vec<Value> = scheduling.tolerations().as_slice().to_vec();
     if !added.is_empty() {
-        set_default(spec, "tolerations", Value::Array(Vec::new()));
-        if let Some(tolerations) = spec["tolerations"].as_array_mut() {
+        let mut spec = core_v1::PodSpec::edit(spec);
+        if let Some(tolerations) = spec.tolerations().create_items() {
             let mut seen: HashSet<Value> = tolerations.iter().cloned().collect();
             tolerations.extend(
                 added

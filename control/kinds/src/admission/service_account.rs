@@ -7,9 +7,10 @@ use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{self, Items, core_v1};
 use serde_json::{Value, json};
 
-use super::{Attributes, Operation, Plugin, View};
+use super::{Attributes, Plugin, View};
+use crate::catalog::Target;
 use crate::catalog::core::pod::{is_mirror, secrets_of_volume};
-use crate::catalog::json_fields::{self, items_mut, object_mut, set_default, set_default_zero};
+use crate::catalog::json_fields::{self, items_mut, object_mut, set_default_zero};
 
 const DEFAULT_ACCOUNT: &str = "default";
 const TOKEN_MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -79,8 +80,7 @@ impl Plugin for ServiceAccount {
         view: &dyn View,
     ) -> Result<(), ApiError> {
         let adds_containers =
-            write.subresource == "ephemeralcontainers" && write.operation == Operation::Update;
-        let adds_containers = adds_containers && write.kind.resource == "pods";
+            write.updates(Target::EphemeralContainers) && write.kind.resource == "pods";
         if !write.creates("", "pods") && !adds_containers {
             return Ok(());
         }
@@ -261,8 +261,8 @@ pub fn mount_token(spec: &mut Value, suffix: &str) {
             {
                 continue;
             }
-            set_default(container, "volumeMounts", Value::Array(Vec::new()));
-            if let Some(mounts) = container["volumeMounts"].as_array_mut() {
+            let mut container = core_v1::Container::edit(container);
+            if let Some(mounts) = container.volume_mounts().create_items() {
                 mounts.push(json!({"name": name, "readOnly": true, "mountPath": TOKEN_MOUNT_PATH}));
                 mounted = true;
             }
@@ -281,10 +281,7 @@ pub fn mount_token(spec: &mut Value, suffix: &str) {
             "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"},
         }]}},
     ]}});
-    set_default(spec, "volumes", Value::Array(Vec::new()));
-    if let Some(volumes) = spec["volumes"].as_array_mut() {
-        volumes.push(volume);
-    }
+    core_v1::PodSpec::edit(spec).volumes().push(volume);
 }
 
 #[cfg(test)]

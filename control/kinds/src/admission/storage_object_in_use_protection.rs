@@ -3,19 +3,34 @@
 //! Controllers remove the finalizers.
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::{Attributes, Plugin, View};
-use crate::catalog::json_fields::{object_mut, set_default};
 
-const FINALIZERS: [(&str, &str, &str); 3] = [
-    ("", "persistentvolumes", "kubernetes.io/pv-protection"),
-    ("", "persistentvolumeclaims", "kubernetes.io/pvc-protection"),
-    (
-        "storage.k8s.io",
-        "volumeattributesclasses",
-        "kubernetes.io/vac-protection",
-    ),
+/// A resource whose objects get a finalizer.
+struct Protected {
+    group: &'static str,
+    resource: &'static str,
+    finalizer: &'static str,
+}
+
+const PROTECTED: [Protected; 3] = [
+    Protected {
+        group: "",
+        resource: "persistentvolumes",
+        finalizer: "kubernetes.io/pv-protection",
+    },
+    Protected {
+        group: "",
+        resource: "persistentvolumeclaims",
+        finalizer: "kubernetes.io/pvc-protection",
+    },
+    Protected {
+        group: "storage.k8s.io",
+        resource: "volumeattributesclasses",
+        finalizer: "kubernetes.io/vac-protection",
+    },
 ];
 
 #[derive(Debug)]
@@ -32,18 +47,16 @@ impl Plugin for StorageObjectInUseProtection {
         object: &mut Value,
         _view: &dyn View,
     ) -> Result<(), ApiError> {
-        let protected = FINALIZERS
-            .into_iter()
-            .find(|(group, resource, _)| write.creates(group, resource));
-        if let Some((_, _, finalizer)) = protected
-            && let Some(metadata) = object_mut(object, "metadata")
+        let protected = PROTECTED
+            .iter()
+            .find(|it| write.creates(it.group, it.resource));
+        if let Some(&Protected { finalizer, .. }) = protected
+            && !typed::metadata(object).finalizers().contains(finalizer)
         {
-            set_default(metadata, "finalizers", Value::Array(Vec::new()));
-            if let Some(finalizers) = metadata["finalizers"].as_array_mut()
-                && !finalizers.iter().any(|present| present == finalizer)
-            {
-                finalizers.push(finalizer.into());
-            }
+            typed::edit_metadata(object)
+                .create()
+                .finalizers()
+                .push(finalizer);
         }
         Ok(())
     }

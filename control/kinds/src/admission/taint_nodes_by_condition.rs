@@ -5,7 +5,8 @@ use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::{Attributes, Plugin, View};
-use crate::catalog::json_fields::{object_mut, set_default};
+use crate::catalog::core::node::TaintEffect;
+use crate::keyword::Keyword;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
@@ -23,20 +24,20 @@ impl Plugin for TaintNodesByCondition {
         object: &mut Value,
         _view: &dyn View,
     ) -> Result<(), ApiError> {
-        let is_not_ready =
-            |taint: core_v1::Taint<'_>| taint.key() == NOT_READY && taint.effect() == "NoSchedule";
+        let is_not_ready = |taint: core_v1::Taint<'_>| {
+            taint.key() == NOT_READY && TaintEffect::NoSchedule.is(taint.effect())
+        };
         let taints = core_v1::Node::of(object).spec().taints();
         if !write.creates("", "nodes") || taints.iter().any(is_not_ready) {
             return Ok(());
         }
 
-        let Some(spec) = object_mut(object, "spec") else {
-            return Ok(());
-        };
-        set_default(spec, "taints", Value::Array(Vec::new()));
-        if let Some(taints) = spec["taints"].as_array_mut() {
-            taints.push(json!({"key": NOT_READY, "effect": "NoSchedule"}));
-        }
+        let taint = json!({"key": NOT_READY, "effect": TaintEffect::NoSchedule.name()});
+        core_v1::Node::edit(object)
+            .spec()
+            .create()
+            .taints()
+            .push(taint);
         Ok(())
     }
 }

@@ -5,4 +5,5 @@ pub(crate) mod policy;
 pub(crate) mod policy_binding;
 mod reserved;
 mod rules;
+pub(crate) mod types;
 pub(crate) mod webhook_configuration;

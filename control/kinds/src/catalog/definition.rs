@@ -52,6 +52,15 @@ impl Kind {
         self.verbs.iter().any(|verb| verb == "watch")
     }
 
+    /// The group that upstream's errors name. Events of both groups are stored as core objects.
+    pub(crate) fn stored_group(&self) -> &str {
+        if self.group == "events.k8s.io" {
+            ""
+        } else {
+            &self.group
+        }
+    }
+
     /// `v1` or `coordination.k8s.io/v1`.
     pub fn api_version(&self) -> String {
         super::group_version(&self.group, &self.version)

@@ -9,6 +9,17 @@ use serde_json::{Value, json};
 
 use super::json_fields::or_none;
 use super::{checks, field_rules};
+use crate::keyword::{Keyword, keywords};
+
+keywords! {
+    /// Of a label selector, or of a quota's scope selector.
+    pub(crate) enum SelectorOperator {
+        In,
+        NotIn,
+        Exists,
+        DoesNotExist,
+    }
+}
 
 /// Validates a selector; absent ones are valid.
 pub fn validate(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -22,21 +33,23 @@ pub fn validate(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (index, requirement) in selector.match_expressions().iter().enumerate() {
         let path = format!("{path}.matchExpressions[{index}]");
         let values = requirement.values().to_vec();
-        match requirement.operator() {
-            "In" | "NotIn" if values.is_empty() => {
+        match SelectorOperator::parse(requirement.operator()) {
+            Some(SelectorOperator::In | SelectorOperator::NotIn) if values.is_empty() => {
                 let detail = "must be specified when `operator` is 'In' or 'NotIn'";
                 errors.push(FieldError::required(format!("{path}.values"), detail));
             }
-            "Exists" | "DoesNotExist" if !values.is_empty() => {
+            Some(SelectorOperator::Exists | SelectorOperator::DoesNotExist)
+                if !values.is_empty() =>
+            {
                 let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
                 errors.push(FieldError::forbidden(format!("{path}.values"), detail));
             }
-            "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-            other => {
+            Some(_) => {}
+            None => {
                 let detail = "not a valid selector operator";
                 errors.push(FieldError::invalid(
                     format!("{path}.operator"),
-                    &other.into(),
+                    &requirement.operator().into(),
                     detail,
                 ));
             }

@@ -152,7 +152,8 @@ fn drop_server_fields(object: &mut Value) {
 
 /// Removes empty labels, annotations, finalizers and owners, so that no-op writes are recognized.
 fn drop_empty(object: &mut Value) {
-    let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
+    let mut metadata = typed::edit_metadata(object);
+    let Some(Value::Object(metadata)) = metadata.json_mut() else {
         return;
     };
     metadata.retain(|name, value| match value {
@@ -183,7 +184,7 @@ pub(crate) fn order(object: &mut Value) {
         *map = ordered;
     }
 
-    if let Some(Value::Object(metadata)) = map.get_mut("metadata") {
+    if let Some(Value::Object(metadata)) = typed::edit_metadata(object).json_mut() {
         metadata.sort_keys();
     }
 }

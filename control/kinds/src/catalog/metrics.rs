@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Kind, builtin};
@@ -54,14 +54,44 @@ struct Memory {
     working_set_bytes: Option<u64>,
 }
 
+/// A NodeMetrics or a PodMetrics.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Metrics<'a> {
+    kind: &'static str,
+    api_version: &'static str,
+    metadata: Value,
+    timestamp: String,
+    window: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usage: Option<Usage>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    containers: Vec<ContainerMetrics<'a>>,
+}
+
+#[derive(Serialize)]
+struct ContainerMetrics<'a> {
+    name: Option<&'a str>,
+    usage: Usage,
+}
+
+/// Canonical quantities.
+#[derive(Serialize)]
+struct Usage {
+    cpu: String,
+    memory: String,
+}
+
 /// The NodeMetrics of a Node, from its agent's `/stats/summary`. `None` if its usage is not known
 /// yet.
 pub fn of_node(node: &Value, summary: &Value) -> Option<Value> {
     let stats = Stats::deserialize(&summary["node"]).ok()?;
 
-    let mut metrics = metrics("NodeMetrics", node, &stats)?;
-    metrics["usage"] = usage(&stats)?;
-    Some(metrics)
+    let metrics = Metrics {
+        usage: Some(usage(&stats)?),
+        ..metrics("NodeMetrics", node, &stats)?
+    };
+    Some(json!(metrics))
 }
 
 /// The PodMetrics of a Pod, from the summary of its node's agent. `None` if its usage is not known
@@ -73,11 +103,18 @@ pub fn of_pod(pod: &Value, summary: &Value) -> Option<Value> {
     let stats = Stats::deserialize(pods.find(|stats| stats["podRef"]["uid"] == uid)?).ok()?;
 
     let containers = stats.containers.as_ref().filter(|all| !all.is_empty())?;
-    let entry = |stats: &Stats<'_>| Some(json!({"name": stats.name, "usage": usage(stats)?}));
+    let containers = containers.iter().map(|stats| {
+        Some(ContainerMetrics {
+            name: stats.name,
+            usage: usage(stats)?,
+        })
+    });
 
-    let mut metrics = metrics("PodMetrics", pod, &stats)?;
-    metrics["containers"] = containers.iter().map(entry).collect::<Option<_>>()?;
-    Some(metrics)
+    let metrics = Metrics {
+        containers: containers.collect::<Option<_>>()?,
+        ..metrics("PodMetrics", pod, &stats)?
+    };
+    Some(json!(metrics))
 }
 
 /// # Errors
@@ -90,7 +127,8 @@ pub fn not_found(kind: &Kind, namespace: Option<&str>, name: &str) -> ApiError {
     ApiError::not_found(GROUP, &kind.kind.to_lowercase(), &name)
 }
 
-fn metrics(kind: &str, object: &Value, stats: &Stats<'_>) -> Option<Value> {
+/// Metrics without any usage yet.
+fn metrics<'a>(kind: &'static str, object: &Value, stats: &Stats<'a>) -> Option<Metrics<'a>> {
     let at = stats.cpu.time?;
     // Timestamps of the API have whole seconds.
     let at = at
@@ -104,16 +142,25 @@ fn metrics(kind: &str, object: &Value, stats: &Stats<'_>) -> Option<Value> {
             metadata[field] = value.clone();
         }
     }
-    Some(json!({
-        "kind": kind, "apiVersion": "metrics.k8s.io/v1beta1", "metadata": metadata, "timestamp": at,
-        "window": stats.window.unwrap_or(KUBELET_WINDOW),
-    }))
+
+    Some(Metrics {
+        kind,
+        api_version: "metrics.k8s.io/v1beta1",
+        metadata,
+        timestamp: at,
+        window: stats.window.unwrap_or(KUBELET_WINDOW),
+        usage: None,
+        containers: Vec::new(),
+    })
 }
 
-fn usage(stats: &Stats<'_>) -> Option<Value> {
+fn usage(stats: &Stats<'_>) -> Option<Usage> {
     let cpu = stats.cpu.usage_nano_cores?;
     let memory = stats.memory.as_ref()?.working_set_bytes?;
-    Some(json!({"cpu": nano_quantity(cpu), "memory": binary_quantity(memory)}))
+    Some(Usage {
+        cpu: nano_quantity(cpu),
+        memory: binary_quantity(memory),
+    })
 }
 
 /// Billionths as a canonical quantity.

@@ -7,6 +7,9 @@ use kontiki_rules::resources;
 use kontiki_schema::typed::{Entries, core_v1};
 use serde_json::Value;
 
+use crate::catalog::core::pod::types::{PodConditionReason, PodConditionType};
+use crate::keyword::Keyword;
+
 /// Amounts by resource name.
 pub(crate) type Amounts = BTreeMap<String, Quantity>;
 
@@ -61,7 +64,8 @@ pub(crate) fn of_running_pod(pod: core_v1::Pod<'_>, list: Requirement) -> Amount
 
     // The node never grants such a resize.
     let is_infeasible = pod.status().conditions().iter().any(|condition| {
-        condition.type_() == "PodResizePending" && condition.reason() == "Infeasible"
+        PodConditionType::PodResizePending.is(condition.type_())
+            && PodConditionReason::Infeasible.is(condition.reason())
     });
     let mut sum = total(pod.spec(), list, |container| {
         let wanted = list.of(container.resources());

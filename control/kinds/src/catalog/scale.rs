@@ -63,7 +63,7 @@ pub(crate) fn of(object: &Value, selector: &str) -> Value {
         "resourceVersion",
         "creationTimestamp",
     ] {
-        if let Some(value) = object["metadata"].get(field) {
+        if let Some(value) = typed::metadata(object).json().get(field) {
             metadata[field] = value.clone();
         }
     }

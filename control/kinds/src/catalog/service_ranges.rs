@@ -14,6 +14,8 @@ use serde_json::Value;
 
 use super::core::service;
 use super::{Claim, Context, Ranges, Taken};
+use crate::catalog::condition::ConditionStatus;
+use crate::keyword::Keyword;
 
 /// The ServiceCIDR that shows [`Ranges::services`].
 pub const DEFAULT: &str = "kubernetes";
@@ -167,7 +169,11 @@ pub fn conflict(
 /// Gives the default ServiceCIDR the IPv6 range of a cluster that has become dual-stack.
 pub fn add_second_family(cidr: &mut Value, own: Networks) {
     if metadata(cidr).name() == DEFAULT && networks(cidr).eq([own.ipv4]) {
-        cidr["spec"]["cidrs"] = own.iter().map(|network| network.to_string()).collect();
+        let blocks = own.iter().map(|network| network.to_string());
+        networking_v1::ServiceCIDR::edit(cidr)
+            .spec()
+            .cidrs()
+            .set_items(blocks);
     }
 }
 
@@ -178,7 +184,7 @@ pub fn is_ready(cidr: &Value) -> bool {
         .iter()
         .find(|condition| condition.type_() == "Ready");
     metadata(cidr).deletion_timestamp().is_none()
-        && ready.is_none_or(|ready| ready.status() == "True")
+        && ready.is_none_or(|ready| ConditionStatus::True.is(ready.status()))
 }
 
 pub fn networks(cidr: &Value) -> impl Iterator<Item = Network> {

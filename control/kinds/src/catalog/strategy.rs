@@ -64,7 +64,7 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
             None => drop_status(new),
         }
         if let Some(metadata) = metadata {
-            new["metadata"] = metadata;
+            typed::edit_metadata(new).set_json(metadata);
         }
     }
 
@@ -349,8 +349,8 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
 /// Restores everything but `status`, for kinds whose status updates must not even change labels.
 pub(super) fn keep_all_but_status(new: &mut Value, old: &Value) {
     let status = remove(new, "status");
-    let managed_fields = new
-        .get_mut("metadata")
+    let managed_fields = typed::edit_metadata(new)
+        .json_mut()
         .and_then(|metadata| remove(metadata, "managedFields"));
     new.clone_from(old);
     match status {

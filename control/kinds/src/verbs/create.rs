@@ -141,13 +141,12 @@ pub(super) fn reject_invalid(
         "" => typed::metadata(object).generate_name(),
         name => name,
     };
-    // Upstream names the stored version of events.
-    let group = if kind.group == "events.k8s.io" {
-        ""
-    } else {
-        &kind.group
-    };
-    Err(ApiError::invalid(group, &kind.kind, shown, errors))
+    Err(ApiError::invalid(
+        kind.stored_group(),
+        &kind.kind,
+        shown,
+        errors,
+    ))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::update::is_finished;
 use crate::catalog::json_fields::set_meta;
 use crate::catalog::{Context, Kind};
+use crate::keyword::{Keyword, keywords};
 
 /// `DeleteOptions`, merged from body and query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +31,26 @@ pub enum Deletion {
     Unchanged,
 }
 
+keywords! {
+    /// Which stages of a write are only tried.
+    pub(crate) enum DryRun {
+        All,
+    }
+
+    /// What happens to the dependents of a deleted object.
+    enum Propagation {
+        Foreground,
+        Background,
+        Orphan,
+    }
+
+    /// How the garbage collector learns the propagation. `Background` needs no finalizer.
+    enum PolicyFinalizer {
+        Foreground = "foregroundDeletion",
+        Orphan = "orphan",
+    }
+}
+
 impl DeleteOptions {
     /// Parses a `DeleteOptions` body, or the options in an Eviction.
     ///
@@ -37,11 +58,15 @@ impl DeleteOptions {
     /// 422 for invalid values.
     pub fn from_body(body: &Value) -> Result<Self, ApiError> {
         let body = meta_v1::DeleteOptions::of(body);
-        if let Some(other) = body.dry_run().iter().find(|stage| *stage != "All") {
+        if let Some(other) = body
+            .dry_run()
+            .iter()
+            .find(|stage| DryRun::parse(*stage).is_none())
+        {
             return Err(invalid(FieldError::not_supported(
                 "dryRun",
                 other,
-                &["All"],
+                DryRun::NAMES,
             )));
         }
 
@@ -52,7 +77,7 @@ impl DeleteOptions {
             uid: body.preconditions().uid().map(str::to_owned),
             resource_version: body.preconditions().resource_version().map(str::to_owned),
             propagation: text(body.propagation_policy()),
-            dry_run: body.dry_run().contains("All"),
+            dry_run: body.dry_run().contains(DryRun::All.name()),
         };
 
         if let Some(orphan) = body.orphan_dependents() {
@@ -64,7 +89,12 @@ impl DeleteOptions {
                     why,
                 )));
             }
-            options.propagation = Some(if orphan { "Orphan" } else { "Background" }.to_owned());
+            let policy = if orphan {
+                Propagation::Orphan
+            } else {
+                Propagation::Background
+            };
+            options.propagation = Some(policy.into());
         }
         options.check()?;
         Ok(options)
@@ -82,7 +112,10 @@ impl DeleteOptions {
         let mut given =
             json!({"gracePeriodSeconds": grace_period_s, "propagationPolicy": propagation});
         if uid.is_some() || resource_version.is_some() {
-            given["preconditions"] = json!({"uid": uid, "resourceVersion": resource_version});
+            let preconditions = json!({"uid": uid, "resourceVersion": resource_version});
+            meta_v1::DeleteOptions::edit(&mut given)
+                .preconditions()
+                .set_json(preconditions);
         }
         super::drop_nulls(&mut given);
         given
@@ -94,7 +127,9 @@ impl DeleteOptions {
         if kind.strategy.is_deleted_gracefully()
             && typed::metadata(old).deletion_timestamp().is_none()
         {
-            given["gracePeriodSeconds"] = self.effective_grace_s(kind, old).into();
+            meta_v1::DeleteOptions::edit(&mut given)
+                .grace_period_seconds()
+                .set(self.effective_grace_s(kind, old));
         }
         given
     }
@@ -106,15 +141,15 @@ impl DeleteOptions {
 
     fn check(&self) -> Result<(), ApiError> {
         match self.propagation.as_deref() {
-            None | Some("Orphan" | "Background" | "Foreground") => Ok(()),
-            Some(other) => {
-                let supported = ["Foreground", "Background", "Orphan", "nil"];
+            Some(other) if Propagation::parse(other).is_none() => {
+                let supported = [Propagation::NAMES, &["nil"]].concat();
                 Err(invalid(FieldError::not_supported(
                     "propagationPolicy",
                     other,
                     &supported,
                 )))
             }
+            Some(_) | None => Ok(()),
         }
     }
 }
@@ -183,7 +218,7 @@ pub fn delete(
         }));
     }
 
-    if let Some(Value::Object(metadata)) = new.get_mut("metadata") {
+    if let Some(Value::Object(metadata)) = typed::edit_metadata(&mut new).json_mut() {
         metadata.sort_keys();
     }
     Ok(if super::same(&new, old) {
@@ -209,12 +244,12 @@ pub fn check_preconditions(
              have been {cause}"
         );
         // Upstream names the stored kind here, and the resource in all other conflicts.
-        let group = if kind.group == "events.k8s.io" {
-            ""
-        } else {
-            &kind.group
-        };
-        Err(ApiError::conflict(group, &kind.kind, name, &why))
+        Err(ApiError::conflict(
+            kind.stored_group(),
+            &kind.kind,
+            name,
+            &why,
+        ))
     };
 
     match (&options.uid, &options.resource_version) {
@@ -231,9 +266,8 @@ pub fn check_preconditions(
 /// Stores the propagation policy as a finalizer, from which the garbage collector reads it.
 fn apply_propagation(kind: &Kind, object: &mut Value, options: &DeleteOptions) {
     let mut finalizers = typed::metadata(object).finalizers().as_slice().to_vec();
-    let has_policy = finalizers
-        .iter()
-        .any(|f| f == "orphan" || f == "foregroundDeletion");
+    let is_policy = |finalizer: &Value| PolicyFinalizer::parse(finalizer.as_str()).is_some();
+    let has_policy = finalizers.iter().any(is_policy);
     let policy = match options.propagation.as_deref() {
         Some(policy) => policy,
         // An earlier choice stands unless the client makes a new one.
@@ -241,11 +275,11 @@ fn apply_propagation(kind: &Kind, object: &mut Value, options: &DeleteOptions) {
         None => kind.strategy.default_propagation(),
     };
 
-    finalizers.retain(|f| f != "orphan" && f != "foregroundDeletion");
-    match policy {
-        "Orphan" => finalizers.push("orphan".into()),
-        "Foreground" => finalizers.push("foregroundDeletion".into()),
-        _ => {}
+    finalizers.retain(|finalizer| !is_policy(finalizer));
+    match Propagation::parse(policy) {
+        Some(Propagation::Orphan) => finalizers.push(PolicyFinalizer::Orphan.name().into()),
+        Some(Propagation::Foreground) => finalizers.push(PolicyFinalizer::Foreground.name().into()),
+        Some(Propagation::Background) | None => {}
     }
     set_meta(
         object,

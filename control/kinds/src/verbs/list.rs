@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::catalog::Kind;
 use crate::catalog::selector::{FieldSelector, LabelSelector};
+use crate::keyword::{Keyword, keywords};
 
 /// Which revision a list or the initial state of a watch may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -207,6 +208,14 @@ fn forbidden_match(why: &str) -> ApiError {
     invalid(FieldError::forbidden("resourceVersionMatch", why))
 }
 
+keywords! {
+    /// How `resourceVersion` bounds the state that a list or a watch starts from.
+    enum VersionMatch {
+        Exact,
+        NotOlderThan,
+    }
+}
+
 fn at(query: &impl Query, limit: i64) -> Result<At, ApiError> {
     let version = oldest_revision(query)
         .map_err(|error| ApiError::bad_request(format!("invalid resource version: {error}")))?;
@@ -216,22 +225,23 @@ fn at(query: &impl Query, limit: i64) -> Result<At, ApiError> {
         return Err(forbidden_match(why));
     }
 
-    match (version, matching) {
+    match (version, VersionMatch::parse(matching)) {
         (None, _) => Ok(At::Latest),
-        (Some(0), "Exact") => {
+        (Some(0), Some(VersionMatch::Exact)) => {
             let why = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
             Err(forbidden_match(why))
         }
-        (Some(version), "Exact") => Ok(At::Exact(version)),
+        (Some(version), Some(VersionMatch::Exact)) => Ok(At::Exact(version)),
         (Some(0), _) => Ok(At::Any),
         // Upstream's legacy rule: with a limit and no match, the version is exact.
-        (Some(version), "") if limit > 0 => Ok(At::Exact(version)),
-        (Some(version), "" | "NotOlderThan") => Ok(At::NotOlderThan(version)),
-        (Some(_), other) => {
+        (Some(version), None) if matching.is_empty() && limit > 0 => Ok(At::Exact(version)),
+        (Some(version), None) if matching.is_empty() => Ok(At::NotOlderThan(version)),
+        (Some(version), Some(VersionMatch::NotOlderThan)) => Ok(At::NotOlderThan(version)),
+        (Some(_), None) => {
             let supported = ["Exact", "NotOlderThan", ""];
             Err(invalid(FieldError::not_supported(
                 "resourceVersionMatch",
-                other,
+                matching,
                 &supported,
             )))
         }
@@ -290,7 +300,7 @@ impl WatchOptions {
         let (labels, fields) = selectors(kind, query)?;
         let initial = query.param("sendInitialEvents");
         let matching = text(query, "resourceVersionMatch");
-        if initial.is_some_and(|v| !v.is_empty()) && matching != "NotOlderThan" {
+        if initial.is_some_and(|v| !v.is_empty()) && !VersionMatch::NotOlderThan.is(matching) {
             let why = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
             return Err(forbidden_match(why));
         }

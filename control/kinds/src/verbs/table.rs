@@ -1,6 +1,7 @@
 //! Server-side Tables and metadata-only objects.
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::TypeMeta;
 use serde_json::{Map, Value, json};
 
 use crate::catalog::Kind;
@@ -92,7 +93,8 @@ pub fn row(kind: &Kind, version: &str, object: &Value, include: Include, now: &s
 /// `PartialObjectMetadata` of an object.
 pub fn partial(object: &Value, version: &str) -> Value {
     let mut metadata = object.get("metadata").cloned().unwrap_or_else(|| json!({}));
-    if object["kind"] == "DaemonSet" && object["apiVersion"] == "apps/v1" {
+    let type_ = TypeMeta::of(object);
+    if type_.kind() == "DaemonSet" && type_.api_version() == "apps/v1" {
         crate::catalog::apps::daemon_set::hide_template_generation(&mut metadata);
     }
     json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata})

@@ -8,7 +8,9 @@ use serde_json::Value;
 
 use crate::admission::{Attributes, Operation, View};
 use crate::catalog::Kind;
+use crate::catalog::admissionregistration::types::MatchPolicy;
 use crate::catalog::selector::LabelSelector;
+use crate::keyword::Keyword;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
@@ -46,11 +48,17 @@ struct Rule {
     operations: Vec<String>,
     groups: Vec<String>,
     versions: Vec<String>,
-    /// Resource and subresource.
-    resources: Vec<(String, String)>,
+    resources: Vec<Resource>,
     names: Vec<String>,
     /// `None` for both scopes.
     is_namespaced: Option<bool>,
+}
+
+/// An entry such as `pods/status`. Either part may be `*`.
+#[derive(Debug)]
+struct Resource {
+    name: String,
+    subresource: String,
 }
 
 impl Constraints {
@@ -69,7 +77,7 @@ impl Constraints {
         Self {
             rules: Some(included).filter(|rules| !rules.is_empty()),
             excluded: rules(constraints.exclude_resource_rules().as_slice()),
-            is_exact: constraints.match_policy() == Some("Exact"),
+            is_exact: MatchPolicy::Exact.is(constraints.match_policy()),
             namespaces: selector(constraints.namespace_selector().json()),
             objects: selector(constraints.object_selector().json()),
         }
@@ -141,17 +149,18 @@ impl Rule {
     fn of(rule: &Value) -> Self {
         let rule = v1::NamedRuleWithOperations::of(rule);
         let list = |items| Items::<&str>::iter(items).map(str::to_owned).collect();
-        let resources = rule
-            .resources()
-            .iter()
-            .map(|entry| entry.split_once('/').unwrap_or((entry, "")));
+        let resource = |entry: &str| {
+            let (name, subresource) = entry.split_once('/').unwrap_or((entry, ""));
+            Resource {
+                name: name.to_owned(),
+                subresource: subresource.to_owned(),
+            }
+        };
         Self {
             operations: list(rule.operations()),
             groups: list(rule.api_groups()),
             versions: list(rule.api_versions()),
-            resources: resources
-                .map(|(resource, part)| (resource.to_owned(), part.to_owned()))
-                .collect(),
+            resources: rule.resources().iter().map(resource).collect(),
             names: list(rule.resource_names()),
             is_namespaced: match rule.scope().unwrap_or_default() {
                 "Cluster" => Some(false),
@@ -167,7 +176,7 @@ impl Rule {
         let has = |list: &[String], wanted: &str| list.iter().any(|entry| is(entry, wanted));
         self.resources
             .iter()
-            .any(|(resource, part)| is(resource, &kind.resource) && is(part, write.subresource))
+            .any(|it| is(&it.name, &kind.resource) && is(&it.subresource, write.subresource))
             && self
                 .is_namespaced
                 .is_none_or(|is_namespaced| is_namespaced == write.namespace.is_some())

@@ -5,22 +5,52 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use kontiki_schema::cel::{
-    Budget, Decision, Error, Place, Program, Question, Type, Value as CelValue,
+    Budget, CompileError, Decision, Error, Place, Program, Question, Type, Value as CelValue,
 };
-use kontiki_schema::typed::admissionregistration_v1::ValidatingAdmissionPolicy;
+use kontiki_schema::typed::admissionregistration_v1::{MatchCondition, ValidatingAdmissionPolicy};
+use kontiki_schema::typed::{self, core_v1};
 use parking_lot::RwLock;
 use serde_json::{Value, json};
 
 use super::review::Review;
 use crate::admission::{Attributes, View};
-use crate::catalog::json_fields::{set_meta, text};
 use crate::limits;
 
 /// The value of an expression, or why it has none.
-pub(super) type Evaluated = Result<Value, String>;
+pub(super) type Evaluated = Result<Value, EvaluationError>;
+
+/// Why an expression has no value.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum EvaluationError {
+    #[error(transparent)]
+    Compile(#[from] CompileError),
+    #[error(transparent)]
+    Run(#[from] Error),
+    #[error(transparent)]
+    OutOfBudget(#[from] OutOfBudget),
+    #[error("composited variable {name:?} fails to evaluate: {cause}")]
+    Variable { name: String, cause: Box<Self> },
+}
+
+/// An expression without a value, as messages show it.
+#[derive(Debug, thiserror::Error)]
+#[error("expression '{text}' resulted in error: {cause}")]
+pub(super) struct FailedExpression {
+    text: String,
+    cause: EvaluationError,
+}
+
+/// Why `matchConditions` neither hold nor fail to.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConditionsError {
+    #[error(transparent)]
+    OutOfBudget(#[from] OutOfBudget),
+    #[error("{}", listed(.0))]
+    Failed(Vec<FailedExpression>),
+}
 
 /// The expressions of a webhook or a policy cost too much together.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "validation failed due to running out of cost budget, no further validation rules will be run"
 )]
@@ -37,10 +67,10 @@ pub struct Programs {
 }
 
 type ByText = HashMap<Box<str>, Compiled>;
-type Compiled = Result<Arc<Expression>, String>;
+type Compiled = Result<Arc<Expression>, CompileError>;
 /// The policy's own variables that have been evaluated. They are not kept as JSON, which has no
 /// quantities, durations or optional values.
-type Variables<'v> = BTreeMap<&'v str, Result<CelValue<'v>, String>>;
+type Variables<'v> = BTreeMap<&'v str, Result<CelValue<'v>, EvaluationError>>;
 
 #[derive(Debug)]
 struct Expression {
@@ -51,6 +81,12 @@ struct Expression {
     reads_namespace: bool,
     /// The policy's variables that it reads; `None` for all.
     variables: Option<Vec<String>>,
+}
+
+/// One of a policy's own variables.
+struct Variable {
+    name: String,
+    definition: Compiled,
 }
 
 impl Programs {
@@ -70,7 +106,7 @@ impl Programs {
 }
 
 impl Expression {
-    fn compile(text: &str, place: Place) -> Result<Self, String> {
+    fn compile(text: &str, place: Place) -> Result<Self, CompileError> {
         let dynamic = [
             "object",
             "oldObject",
@@ -82,9 +118,7 @@ impl Expression {
         let mut types = Vec::from(dynamic.map(|name| (name, Type::Dyn)));
         types.push(("authorizer", Type::AUTHORIZER));
 
-        let program = Program::compile(text, &types, place)
-            .map_err(|error| error.to_string())?
-            .program;
+        let program = Program::compile(text, &types, place)?.program;
         Ok(Self {
             reads_request: program.reads("request"),
             reads_authorizer: program.reads("authorizer"),
@@ -105,7 +139,7 @@ pub struct Scope<'a> {
     params: &'a Value,
     authorizer: Authorizer<'a>,
     /// The policy's own variables, in their order.
-    definitions: Vec<(String, Compiled)>,
+    definitions: Vec<Variable>,
 }
 
 impl<'a> Scope<'a> {
@@ -140,8 +174,12 @@ impl<'a> Scope<'a> {
     /// # Errors
     /// Why it has no value.
     pub fn run(&self, text: &str, place: Place, budget: &mut Budget) -> Result<Value, String> {
-        let values = self.run_all([text], place, budget);
-        values.map_err(|error| error.to_string())?.remove(0)
+        self.run_one(text, place, budget)
+            .map_err(|error| error.to_string())
+    }
+
+    pub(super) fn run_one(&self, text: &str, place: Place, budget: &mut Budget) -> Evaluated {
+        self.run_all([text], place, budget)?.remove(0)
     }
 
     /// Runs expressions that share a budget. Of the policy's variables, only those that they mention
@@ -156,7 +194,7 @@ impl<'a> Scope<'a> {
         let expressions: Vec<Compiled> = texts.into_iter().map(compile).collect();
 
         let mut variables = Variables::new();
-        for (name, definition) in self.needed_by(&expressions) {
+        for Variable { name, definition } in self.needed_by(&expressions) {
             let value = self.evaluate(definition, &variables, budget);
             variables.insert(name, value);
         }
@@ -167,7 +205,7 @@ impl<'a> Scope<'a> {
             if budget.is_spent() {
                 return Err(OutOfBudget);
             }
-            values.push(value.and_then(|value| value.to_json().map_err(|error| error.to_string())));
+            values.push(value.and_then(|value| Ok(value.to_json()?)));
         }
         Ok(values)
     }
@@ -177,10 +215,13 @@ impl<'a> Scope<'a> {
     /// # Errors
     /// As [`Self::matches`].
     pub fn meets(&self, conditions: &[Value]) -> Result<bool, String> {
-        self.matches(
-            conditions,
-            &mut Budget::new(limits::MATCH_CONDITIONS_COST_MAX),
-        )
+        self.check_conditions(conditions)
+            .map_err(|error| error.to_string())
+    }
+
+    pub(super) fn check_conditions(&self, conditions: &[Value]) -> Result<bool, ConditionsError> {
+        let mut budget = Budget::new(limits::MATCH_CONDITIONS_COST_MAX);
+        self.check_conditions_within(conditions, &mut budget)
     }
 
     /// Whether all `matchConditions` hold.
@@ -188,24 +229,33 @@ impl<'a> Scope<'a> {
     /// # Errors
     /// Which conditions have no value, if none of the others is false.
     pub fn matches(&self, conditions: &[Value], budget: &mut Budget) -> Result<bool, String> {
+        self.check_conditions_within(conditions, budget)
+            .map_err(|error| error.to_string())
+    }
+
+    fn check_conditions_within(
+        &self,
+        conditions: &[Value],
+        budget: &mut Budget,
+    ) -> Result<bool, ConditionsError> {
         let texts = conditions
             .iter()
-            .map(|condition| text(condition, "/expression"));
-        let values = self.run_all(texts.clone(), Place::Validation, budget);
+            .map(|condition| MatchCondition::of(condition).expression());
+        let values = self.run_all(texts.clone(), Place::Validation, budget)?;
 
         let mut failures = Vec::new();
-        for (text, value) in texts.zip(values.map_err(|error| error.to_string())?) {
+        for (text, value) in texts.zip(values) {
             match value {
                 Ok(Value::Bool(true)) => {}
                 Ok(_) => return Ok(false),
-                Err(why) => failures.push(failure_of(text, &why)),
+                Err(why) => failures.push(why.in_expression(text)),
             }
         }
 
-        match failures.as_slice() {
-            [] => Ok(true),
-            [failure] => Err(failure.clone()),
-            several => Err(format!("[{}]", several.join(", "))),
+        if failures.is_empty() {
+            Ok(true)
+        } else {
+            Err(ConditionsError::Failed(failures))
         }
     }
 
@@ -214,21 +264,22 @@ impl<'a> Scope<'a> {
     pub fn define_variables(&mut self, policy: &Value, place: Place, _budget: &mut Budget) {
         // A mutating policy has the same field.
         for variable in ValidatingAdmissionPolicy::of(policy).spec().variables() {
-            let definition = self.programs.get(variable.expression(), place);
-            self.definitions
-                .push((variable.name().to_owned(), definition));
+            self.definitions.push(Variable {
+                name: variable.name().to_owned(),
+                definition: self.programs.get(variable.expression(), place),
+            });
         }
     }
 
     /// The variables that the expressions read, directly or through others, in their order.
-    fn needed_by<'v>(&'v self, expressions: &'v [Compiled]) -> Vec<&'v (String, Compiled)> {
+    fn needed_by<'v>(&'v self, expressions: &'v [Compiled]) -> Vec<&'v Variable> {
         let mut mentioned = Mentioned::default();
         expressions.iter().for_each(|each| mentioned.add(each));
 
         let mut needed = Vec::new();
-        for variable @ (name, definition) in self.definitions.iter().rev() {
-            if mentioned.are_all || mentioned.names.contains(name) {
-                mentioned.add(definition);
+        for variable in self.definitions.iter().rev() {
+            if mentioned.are_all || mentioned.names.contains(&variable.name) {
+                mentioned.add(&variable.definition);
                 needed.push(variable);
             }
         }
@@ -241,10 +292,10 @@ impl<'a> Scope<'a> {
         expression: &'v Compiled,
         variables: &Variables<'v>,
         budget: &mut Budget,
-    ) -> Result<CelValue<'v>, String> {
-        let expression = expression.as_ref().map_err(String::clone)?;
+    ) -> Result<CelValue<'v>, EvaluationError> {
+        let expression = expression.as_ref().map_err(CompileError::clone)?;
         if budget.is_spent() {
-            return Err(OutOfBudget.to_string());
+            return Err(OutOfBudget.into());
         }
 
         let read: Vec<_> = match &expression.variables {
@@ -266,10 +317,11 @@ impl<'a> Scope<'a> {
                 .iter()
                 .find(|(name, _)| error == Error::no_such_key(name))
             {
-                Some((name, Err(cause))) => {
-                    format!("composited variable {name:?} fails to evaluate: {cause}")
-                }
-                _ => error.to_string(),
+                Some(&(&name, Err(cause))) => EvaluationError::Variable {
+                    name: name.to_owned(),
+                    cause: Box::new(cause.clone()),
+                },
+                _ => error.into(),
             }
         })
     }
@@ -324,15 +376,36 @@ impl<'v> Mentioned<'v> {
     }
 }
 
-pub(super) fn failure_of(expression: &str, why: &str) -> String {
-    format!("expression '{expression}' resulted in error: {why}")
+impl EvaluationError {
+    pub(super) fn in_expression(self, text: &str) -> FailedExpression {
+        FailedExpression {
+            text: text.to_owned(),
+            cause: self,
+        }
+    }
+}
+
+/// Go puts several errors in brackets.
+fn listed(failures: &[FailedExpression]) -> String {
+    if let [only] = failures {
+        return only.to_string();
+    }
+    let several: Vec<String> = failures.iter().map(ToString::to_string).collect();
+    format!("[{}]", several.join(", "))
 }
 
 /// `namespaceObject` has neither a type, nor owners, nor managers.
 fn shown_namespace(namespace: &Value) -> Value {
-    let mut shown = json!({"metadata": namespace["metadata"], "spec": namespace["spec"], "status": namespace["status"]});
-    set_meta(&mut shown, "managedFields", None);
-    set_meta(&mut shown, "ownerReferences", None);
+    let namespace = core_v1::Namespace::of(namespace);
+    let mut shown = json!({
+        "metadata": namespace.metadata().json(),
+        "spec": namespace.spec().json(),
+        "status": namespace.status().json(),
+    });
+
+    let mut metadata = typed::edit_metadata(&mut shown);
+    metadata.managed_fields().remove();
+    metadata.owner_references().remove();
     shown
 }
 

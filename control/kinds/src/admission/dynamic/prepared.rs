@@ -1,11 +1,11 @@
 //! Webhooks, policies and bindings in the form in which writes use them. The API server makes one
 //! per stored version.
 
+use kontiki_schema::typed::{self, TypeMeta, admissionregistration_v1 as v1};
 use serde_json::Value;
 
 use super::constraints::Constraints;
 use super::expressions::Programs;
-use crate::catalog::json_fields::{items, remove, text};
 
 /// A webhook, a policy or a binding.
 #[derive(Debug)]
@@ -25,21 +25,29 @@ impl Prepared {
             programs: Programs::default(),
         };
 
-        let kind = text(&object, "/kind");
+        // The mutating kinds have these fields too.
+        let kind = TypeMeta::of(&object).kind();
         if kind.ends_with("WebhookConfiguration") {
-            let webhooks = items(&object, "/webhooks").iter();
+            let webhooks = v1::ValidatingWebhookConfiguration::of(&object).webhooks();
             return webhooks
+                .as_slice()
+                .iter()
                 .map(|webhook| new(Constraints::of_webhook(webhook), webhook.clone()))
                 .collect();
         }
 
-        let field = if kind.ends_with("Binding") {
-            "matchResources"
+        let matched = if kind.ends_with("Binding") {
+            v1::ValidatingAdmissionPolicyBinding::of(&object)
+                .spec()
+                .match_resources()
         } else {
-            "matchConstraints"
+            v1::ValidatingAdmissionPolicy::of(&object)
+                .spec()
+                .match_constraints()
         };
-        let constraints = Constraints::of_policy(&object["spec"][field]);
-        remove(&mut object["metadata"], "managedFields");
+        let constraints = Constraints::of_policy(matched.json());
+
+        typed::edit_metadata(&mut object).managed_fields().remove();
         vec![new(constraints, object)]
     }
 }

@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{admission_v1, admissionregistration_v1, meta_v1};
+use kontiki_schema::typed::{TypeMeta, admission_v1, admissionregistration_v1, meta_v1};
 use kontiki_schema::{Gvk, patch, strict};
 use serde_json::{Value, json};
 
 use super::constraints::operation;
 use crate::admission::{Attributes, Operation};
 use crate::catalog::Kind;
+use crate::catalog::admissionregistration::types::PatchType;
 use crate::catalog::json_fields::text;
-use crate::verbs::{check_type_of, drop_absent, prune};
+use crate::keyword::Keyword;
+use crate::verbs::{DryRun, check_type_of, drop_absent, prune};
 
 const V1: &str = "admission.k8s.io/v1";
 /// The reasons of a Status that clients know. Any other is dropped from a denial.
@@ -57,6 +59,41 @@ pub struct Answer {
     pub patch: Option<Vec<u8>>,
     pub warnings: Vec<String>,
     pub audit: BTreeMap<String, String>,
+}
+
+/// Only a mutating webhook may answer with a patch.
+#[derive(Clone, Copy)]
+enum WebhookKind {
+    Mutating,
+    Validating,
+}
+
+/// Why a webhook's response is invalid.
+#[derive(Debug, thiserror::Error)]
+enum AnswerError {
+    #[error("webhook response was absent")]
+    Absent,
+    #[error(transparent)]
+    Malformed(#[from] ApiError),
+    #[error(
+        "expected webhook response of {V1}, Kind=AdmissionReview, got {}/{}, Kind={}",
+        .0.group, .0.version, .0.kind
+    )]
+    Kind(Gvk),
+    #[error("expected response.uid={expected:?}, got {found:?}")]
+    Uid { expected: String, found: String },
+    #[error("webhook returned response.patchType but not response.patch")]
+    MissingPatch,
+    #[error("webhook returned response.patch but not response.patchType")]
+    MissingPatchType,
+    #[error("unsupported patch type {0:?}")]
+    UnsupportedPatchType(String),
+    #[error("validating webhook may not return response.patch")]
+    ForbiddenPatch,
+    #[error("validating webhook may not return response.patchType")]
+    ForbiddenPatchType,
+    #[error("response.patch is not base64: {0}")]
+    Encoding(#[from] base64::DecodeError),
 }
 
 impl Review<'_> {
@@ -114,11 +151,16 @@ impl Review<'_> {
             Operation::Delete => "DeleteOptions",
             Operation::Connect => return Value::Null,
         };
+
         let mut options = self.write.options.clone();
-        options["kind"] = kind.into();
-        options["apiVersion"] = "meta.k8s.io/v1".into();
+        let mut type_ = TypeMeta::edit(&mut options).create();
+        type_.kind().set(kind);
+        type_.api_version().set("meta.k8s.io/v1");
         if self.write.dry_run {
-            options["dryRun"] = json!(["All"]);
+            // All three kinds of options have this field.
+            meta_v1::DeleteOptions::edit(&mut options)
+                .dry_run()
+                .set_items([DryRun::All.name()]);
         }
         options
     }
@@ -126,8 +168,12 @@ impl Review<'_> {
     /// The body of the request to a webhook.
     pub fn body(&self, api_version: &str, uid: &str) -> Value {
         let mut request = self.request(uid);
-        request["object"] = self.object.clone();
-        request["oldObject"] = self.write.old.cloned().unwrap_or_default();
+        let mut fields = admission_v1::AdmissionRequest::edit(&mut request);
+        fields.object().set(self.object.clone());
+        fields
+            .old_object()
+            .set(self.write.old.cloned().unwrap_or_default());
+
         json!({"apiVersion": api_version, "kind": "AdmissionReview", "request": request})
     }
 
@@ -185,13 +231,7 @@ pub fn api_version(webhook: &Value) -> &'static str {
 /// # Errors
 /// Why the response is invalid.
 pub fn answer(webhook: &Value, uid: &str, review: &Value) -> Result<Answer, String> {
-    read_answer(webhook, uid, review, |patch, type_| match (patch, type_) {
-        ("", None) => Ok(()),
-        ("", Some(_)) => Err("webhook returned response.patchType but not response.patch".into()),
-        (_, None) => Err("webhook returned response.patch but not response.patchType".into()),
-        (_, Some("JSONPatch")) => Ok(()),
-        (_, Some(other)) => Err(format!("unsupported patch type {other:?}")),
-    })
+    read_answer(WebhookKind::Mutating, webhook, uid, review).map_err(|error| error.to_string())
 }
 
 /// Reads the response of a validating webhook.
@@ -199,32 +239,27 @@ pub fn answer(webhook: &Value, uid: &str, review: &Value) -> Result<Answer, Stri
 /// # Errors
 /// Why the response is invalid.
 pub fn validating_answer(webhook: &Value, uid: &str, review: &Value) -> Result<Answer, String> {
-    read_answer(webhook, uid, review, |patch, type_| match (patch, type_) {
-        ("", None) => Ok(()),
-        ("", Some(_)) => Err("validating webhook may not return response.patchType".into()),
-        _ => Err("validating webhook may not return response.patch".into()),
-    })
+    read_answer(WebhookKind::Validating, webhook, uid, review).map_err(|error| error.to_string())
 }
 
 fn read_answer(
+    kind: WebhookKind,
     webhook: &Value,
     uid: &str,
     review: &Value,
-    check_patch: fn(&str, Option<&str>) -> Result<(), String>,
-) -> Result<Answer, String> {
+) -> Result<Answer, AnswerError> {
     let response = admission_v1::AdmissionReview::of(review).response();
     if !response.json().is_object() {
-        return Err("webhook response was absent".to_owned());
+        return Err(AnswerError::Absent);
     }
     // A field of the wrong type is a failure of the webhook, which may be ignored, and no denial.
     let gvk = Gvk::from_api_version(V1, "AdmissionReview");
-    strict::prune(&gvk, &mut json!({"response": response.json()}))
-        .map_err(|error| error.message)?;
+    strict::prune(&gvk, &mut json!({"response": response.json()}))?;
 
     // Responses of v1beta1 need not repeat their type, the uid or the type of their patch.
     if api_version(webhook) == V1 {
         check_envelope(uid, review)?;
-        check_patch(response.patch(), response.patch_type())?;
+        check_patch(kind, response)?;
     }
 
     let patch = Some(response.patch())
@@ -232,9 +267,7 @@ fn read_answer(
         .map(|patch| STANDARD.decode(patch));
     Ok(Answer {
         denial: (!response.allowed()).then(|| denial(text(webhook, "/name"), response.status())),
-        patch: patch
-            .transpose()
-            .map_err(|error| format!("response.patch is not base64: {error}"))?,
+        patch: patch.transpose()?,
         warnings: response
             .warnings()
             .as_slice()
@@ -247,20 +280,37 @@ fn read_answer(
     })
 }
 
-fn check_envelope(uid: &str, review: &Value) -> Result<(), String> {
-    let api_version = text(review, "/apiVersion");
-    let kind = text(review, "/kind");
+fn check_patch(
+    kind: WebhookKind,
+    response: admission_v1::AdmissionResponse<'_>,
+) -> Result<(), AnswerError> {
+    use WebhookKind::{Mutating, Validating};
+
+    match (kind, response.patch(), response.patch_type()) {
+        (_, "", None) => Ok(()),
+        (Validating, "", Some(_)) => Err(AnswerError::ForbiddenPatchType),
+        (Validating, ..) => Err(AnswerError::ForbiddenPatch),
+        (Mutating, "", Some(_)) => Err(AnswerError::MissingPatch),
+        (Mutating, _, None) => Err(AnswerError::MissingPatchType),
+        (Mutating, _, Some(type_)) if PatchType::JsonPatch.is(type_) => Ok(()),
+        (Mutating, _, Some(other)) => Err(AnswerError::UnsupportedPatchType(other.to_owned())),
+    }
+}
+
+fn check_envelope(uid: &str, review: &Value) -> Result<(), AnswerError> {
+    let api_version = TypeMeta::of(review).api_version();
+    let kind = TypeMeta::of(review).kind();
     if (api_version, kind) != (V1, "AdmissionReview") {
-        let Gvk { group, version, .. } = Gvk::from_api_version(api_version, kind);
-        return Err(format!(
-            "expected webhook response of {V1}, Kind=AdmissionReview, got {group}/{version}, Kind={kind}"
-        ));
+        return Err(AnswerError::Kind(Gvk::from_api_version(api_version, kind)));
     }
 
     let response = admission_v1::AdmissionReview::of(review).response();
     let found = response.uid();
     if found != uid {
-        return Err(format!("expected response.uid={uid:?}, got {found:?}"));
+        return Err(AnswerError::Uid {
+            expected: uid.to_owned(),
+            found: found.to_owned(),
+        });
     }
     Ok(())
 }
@@ -279,9 +329,7 @@ fn denial(name: &str, status: meta_v1::Status<'_>) -> ApiError {
 
     // kubectl prints the causes of an `Invalid` status instead of its message.
     ApiError {
-        details: status
-            .json()
-            .get("details")
+        details: Some(status.details().json())
             .filter(|it| it.is_object())
             .cloned(),
         ..ApiError::new(code.unwrap_or(400), reason.unwrap_or_default(), message)

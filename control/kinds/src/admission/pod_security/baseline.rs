@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use kontiki_rules::sysctls::SAFE_SYSCTLS;
 
 use super::checks::{Subject, Violation, named, plural, quoted, quoted_set};
+use crate::catalog::core::pod::types::ProfileType;
+use crate::keyword::Keyword;
 
 const CAPABILITIES: [&str; 13] = [
     "AUDIT_WRITE",
@@ -33,7 +35,10 @@ const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const SECCOMP_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
 pub(super) fn is_safe_profile(kind: &str) -> bool {
-    matches!(kind, "RuntimeDefault" | "Localhost")
+    matches!(
+        ProfileType::parse(kind),
+        Some(ProfileType::RuntimeDefault | ProfileType::Localhost)
+    )
 }
 
 pub(super) fn app_armor(pod: Subject<'_>) -> Option<Violation> {

@@ -1,9 +1,12 @@
 //! Evaluates the checks of a standard.
 
-use kontiki_schema::typed::{Entries, core_v1};
 use std::collections::BTreeSet;
 
+use kontiki_schema::typed::{Entries, core_v1};
+
 use super::{Level, Standard, baseline, restricted};
+use crate::catalog::core::pod::types::OperatingSystem;
+use crate::keyword::Keyword;
 
 /// Why a pod does not meet a standard.
 #[derive(Debug, PartialEq, Eq)]
@@ -118,7 +121,7 @@ impl<'a> Subject<'a> {
     }
 
     pub(super) fn is_windows(self) -> bool {
-        self.spec.os().name() == "windows"
+        OperatingSystem::Windows.is(self.spec.os().name())
     }
 
     /// In a user namespace, root in a container is nobody on the node.

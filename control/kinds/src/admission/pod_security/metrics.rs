@@ -2,8 +2,9 @@
 
 use kontiki_encodings::metrics::{Metric, Page};
 
-use super::{Level, PREFIX, Standard};
+use super::{Decision, Level, Mode, PREFIX, Standard};
 use crate::admission::{Attributes, Operation};
+use crate::keyword::Keyword;
 
 /// Versions after 1.37 share a label, because each owner of a namespace can choose any.
 const MINOR_MAX: u32 = 37;
@@ -32,9 +33,9 @@ pub fn write_metrics(page: &mut Page) {
     for operation in ["create", "update"] {
         EVALUATIONS.add(
             [
-                "allow",
-                "enforce",
-                "privileged",
+                Decision::Allow.name(),
+                Mode::Enforce.name(),
+                Level::Privileged.name(),
                 "latest",
                 operation,
                 "pod",
@@ -77,7 +78,7 @@ impl<'a> Tally<'a> {
         }
     }
 
-    pub(super) fn evaluation(&self, decision: &str, mode: &str, standard: Standard) {
+    pub(super) fn evaluation(&self, decision: Decision, mode: Mode, standard: Standard) {
         let Some([operation, resource, subresource]) = self.labels else {
             return;
         };
@@ -93,8 +94,8 @@ impl<'a> Tally<'a> {
         let level = standard.level.name();
         EVALUATIONS.add(
             [
-                decision,
-                mode,
+                decision.name(),
+                mode.name(),
                 level,
                 version,
                 operation,

@@ -1,9 +1,13 @@
 //! Scopes: quotas for some of the pods and claims only.
 
+use kontiki_rules::resources::QosClass;
 use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
 use crate::catalog::core::pod::qos;
+use crate::catalog::core::resource_quota::QuotaScope;
+use crate::catalog::label_selector::SelectorOperator;
+use crate::keyword::Keyword;
 
 /// All that scopes can ask about an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,7 +35,7 @@ impl Scopes {
                 is_terminating: spec
                     .active_deadline_seconds()
                     .is_some_and(|deadline| deadline >= 0),
-                is_best_effort: qos::class(spec) == "BestEffort",
+                is_best_effort: qos::class(spec) == QosClass::BestEffort,
                 priority_class: spec.priority_class_name().to_owned(),
                 reaches_other_namespaces: reaches_other_namespaces(spec),
             },
@@ -66,7 +70,7 @@ impl Scopes {
         let is_selected = |selector: core_v1::ScopedResourceSelectorRequirement<'_>| {
             self.matches(
                 selector.scope_name(),
-                selector.operator(),
+                SelectorOperator::parse(selector.operator()),
                 &selector.values().to_vec(),
             )
         };
@@ -75,7 +79,7 @@ impl Scopes {
             .spec()
             .scopes()
             .iter()
-            .all(|scope| self.matches(scope, "Exists", &[]))
+            .all(|scope| self.matches(scope, Some(SelectorOperator::Exists), &[]))
             && quota
                 .spec()
                 .scope_selector()
@@ -84,7 +88,10 @@ impl Scopes {
                 .all(is_selected)
     }
 
-    fn matches(&self, scope: &str, operator: &str, wanted: &[&str]) -> bool {
+    fn matches(&self, scope: &str, operator: Option<SelectorOperator>, wanted: &[&str]) -> bool {
+        let Some(scope) = QuotaScope::parse(scope) else {
+            return false;
+        };
         match self {
             Self::Pod {
                 is_terminating,
@@ -92,36 +99,39 @@ impl Scopes {
                 priority_class,
                 reaches_other_namespaces,
             } => match scope {
-                "Terminating" => *is_terminating,
-                "NotTerminating" => !is_terminating,
-                "BestEffort" => *is_best_effort,
-                "NotBestEffort" => !is_best_effort,
-                "PriorityClass" => {
+                QuotaScope::Terminating => *is_terminating,
+                QuotaScope::NotTerminating => !is_terminating,
+                QuotaScope::BestEffort => *is_best_effort,
+                QuotaScope::NotBestEffort => !is_best_effort,
+                QuotaScope::PriorityClass => {
                     has_value(operator, wanted, std::slice::from_ref(priority_class))
                 }
-                "CrossNamespacePodAffinity" => *reaches_other_namespaces,
-                _ => false,
+                QuotaScope::CrossNamespacePodAffinity => *reaches_other_namespaces,
+                QuotaScope::VolumeAttributesClass => false,
             },
             Self::Claim { attributes_classes } => {
-                scope == "VolumeAttributesClass" && has_value(operator, wanted, attributes_classes)
+                scope == QuotaScope::VolumeAttributesClass
+                    && has_value(operator, wanted, attributes_classes)
             }
             Self::Other => false,
         }
     }
 }
 
-fn has_value(operator: &str, wanted: &[&str], values: &[String]) -> bool {
+fn has_value(operator: Option<SelectorOperator>, wanted: &[&str], values: &[String]) -> bool {
     let values: Vec<_> = values
         .iter()
         .map(String::as_str)
         .filter(|value| !value.is_empty())
         .collect();
     match operator {
-        "Exists" => !values.is_empty(),
-        "DoesNotExist" => values.is_empty(),
-        "In" => values.iter().any(|value| wanted.contains(value)),
-        "NotIn" => values.is_empty() || values.iter().any(|value| !wanted.contains(value)),
-        _ => false,
+        Some(SelectorOperator::Exists) => !values.is_empty(),
+        Some(SelectorOperator::DoesNotExist) => values.is_empty(),
+        Some(SelectorOperator::In) => values.iter().any(|value| wanted.contains(value)),
+        Some(SelectorOperator::NotIn) => {
+            values.is_empty() || values.iter().any(|value| !wanted.contains(value))
+        }
+        None => false,
     }
 }
 

@@ -9,6 +9,8 @@ use serde_json::Value;
 
 use super::devices;
 use crate::catalog::core::persistent_volume::class_name;
+use crate::catalog::core::pod::types::PodPhase;
+use crate::catalog::core::service::types::ServiceType;
 use crate::catalog::pod_resources::{Amounts, Requirement, amounts, of_running_pod};
 
 /// Kinds that quotas can name without `count/`.
@@ -82,7 +84,7 @@ pub(crate) fn of_object(group: &str, resource: &str, object: &Value) -> Amounts 
         ("", "pods") => {
             // A finished pod counts only as an object.
             let pod = core_v1::Pod::of(object);
-            if !matches!(pod.status().phase(), "Succeeded" | "Failed") {
+            if !PodPhase::of(pod).is_some_and(PodPhase::is_terminal) {
                 let requests = of_running_pod(pod, Requirement::Requests);
                 let limits = of_running_pod(pod, Requirement::Limits);
                 usage.extend(compute(&requests, &limits));
@@ -149,15 +151,15 @@ fn storage(claim: core_v1::PersistentVolumeClaim<'_>) -> Amounts {
 }
 
 fn ports(service: core_v1::Service<'_>) -> Amounts {
-    let kind = service.spec().type_();
+    let kind = ServiceType::of(service.spec());
     let ports = service.spec().ports();
     let chosen = ports.iter().filter(|port| port.node_port() != 0).count();
     let allocates = service.spec().allocate_load_balancer_node_ports() != Some(false);
     let node_ports = match kind {
-        "NodePort" => ports.len(),
-        "LoadBalancer" if allocates => ports.len(),
-        "LoadBalancer" => chosen,
-        _ => 0,
+        Some(ServiceType::NodePort) => ports.len(),
+        Some(ServiceType::LoadBalancer) if allocates => ports.len(),
+        Some(ServiceType::LoadBalancer) => chosen,
+        Some(ServiceType::ClusterIp | ServiceType::ExternalName) | None => 0,
     };
 
     Amounts::from([
@@ -165,7 +167,7 @@ fn ports(service: core_v1::Service<'_>) -> Amounts {
         ("services.nodeports".to_owned(), count(node_ports)),
         (
             "services.loadbalancers".to_owned(),
-            count(usize::from(kind == "LoadBalancer")),
+            count(usize::from(kind == Some(ServiceType::LoadBalancer))),
         ),
     ])
 }

@@ -9,10 +9,12 @@ use kontiki_schema::typed::{Items, admissionregistration_v1};
 use serde_json::{Value, json};
 
 use super::reserved;
-use super::rules::{self, FAILURE_POLICIES, REINVOCATION_POLICIES};
+use super::rules::{self, REINVOCATION_POLICIES};
+use super::types::{FailurePolicy, PatchType};
 use crate::catalog::expressions::{self, Scope};
 use crate::catalog::json_fields::{object_mut, set_default};
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
+use crate::keyword::Keyword;
 
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const ANNOTATIONS_MAX: usize = 20;
@@ -45,7 +47,7 @@ impl Strategy for Policy {
         let spec = policy.spec();
         checks::optional_one_of(
             spec.failure_policy(),
-            &FAILURE_POLICIES,
+            FailurePolicy::NAMES,
             "spec.failurePolicy",
             &mut errors,
         );
@@ -358,23 +360,23 @@ fn mutations(
                 .present()
                 .map(|patch| patch.expression()),
         );
-        let ((wanted, expression), (other, unwanted)) = match mutation.patch_type() {
-            "JSONPatch" => (json_patch, configuration),
-            "ApplyConfiguration" => (configuration, json_patch),
-            "" => {
-                errors.push(FieldError::required(format!("{path}.patchType"), ""));
-                continue;
-            }
-            unknown => {
-                let types = ["ApplyConfiguration", "JSONPatch"];
-                errors.push(FieldError::not_supported(
-                    format!("{path}.patchType"),
-                    unknown,
-                    &types,
-                ));
-                continue;
-            }
-        };
+        let ((wanted, expression), (other, unwanted)) =
+            match PatchType::parse(mutation.patch_type()) {
+                Some(PatchType::JsonPatch) => (json_patch, configuration),
+                Some(PatchType::ApplyConfiguration) => (configuration, json_patch),
+                None if mutation.patch_type().is_empty() => {
+                    errors.push(FieldError::required(format!("{path}.patchType"), ""));
+                    continue;
+                }
+                None => {
+                    errors.push(FieldError::not_supported(
+                        format!("{path}.patchType"),
+                        mutation.patch_type(),
+                        PatchType::NAMES,
+                    ));
+                    continue;
+                }
+            };
 
         let patch_type = mutation.patch_type();
         match expression {

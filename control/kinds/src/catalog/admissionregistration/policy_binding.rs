@@ -8,11 +8,11 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::admissionregistration_v1;
 use serde_json::{Value, json};
 
+use super::types::{NotFoundAction, ValidationAction};
 use super::{reserved, rules};
 use crate::catalog::json_fields::object_mut;
 use crate::catalog::{Column, Strategy, age_cell, checks, label_selector, name_cell, published};
-
-const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
+use crate::keyword::Keyword;
 
 #[derive(Debug)]
 pub(crate) struct PolicyBinding {
@@ -120,7 +120,7 @@ fn param_ref(reference: admissionregistration_v1::ParamRef<'_>, errors: &mut Vec
         )),
         action => checks::one_of(
             action,
-            &["Deny", "Allow"],
+            NotFoundAction::NAMES,
             format!("{path}.parameterNotFoundAction"),
             errors,
         ),
@@ -135,7 +135,12 @@ fn actions(actions: &[&str], errors: &mut Vec<FieldError>) {
 
     let mut seen = HashSet::new();
     for (index, action) in actions.iter().enumerate() {
-        checks::one_of(action, &ACTIONS, format!("{path}[{index}]"), errors);
+        checks::one_of(
+            action,
+            ValidationAction::NAMES,
+            format!("{path}[{index}]"),
+            errors,
+        );
         if !seen.insert(action) {
             errors.push(FieldError::duplicate(
                 format!("{path}[{index}]"),

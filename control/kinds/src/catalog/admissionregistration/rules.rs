@@ -8,12 +8,12 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, admissionregistration_v1};
 use serde_json::{Value, json};
 
+use super::types::MatchPolicy;
 use crate::catalog::expressions::{self, Scope};
 use crate::catalog::json_fields::{items_mut, object_mut, set_default};
 use crate::catalog::{checks, label_selector};
+use crate::keyword::Keyword;
 
-pub(super) const FAILURE_POLICIES: [&str; 2] = ["Fail", "Ignore"];
-pub(super) const MATCH_POLICIES: [&str; 2] = ["Equivalent", "Exact"];
 pub(super) const REINVOCATION_POLICIES: [&str; 2] = ["IfNeeded", "Never"];
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 const MUTATING_OPERATIONS: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
@@ -52,7 +52,7 @@ pub(super) fn match_resources(
 ) {
     checks::optional_one_of(
         resources.match_policy(),
-        &MATCH_POLICIES,
+        MatchPolicy::NAMES,
         format_args!("{path}.matchPolicy"),
         errors,
     );

@@ -5,16 +5,18 @@ use std::collections::HashSet;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
-use kontiki_schema::typed::admissionregistration_v1;
+use kontiki_schema::typed::{TypeMeta, admissionregistration_v1};
 use serde_json::{Value, json};
 
 use super::reserved;
-use super::rules::{self, FAILURE_POLICIES, MATCH_POLICIES, REINVOCATION_POLICIES};
+use super::rules::{self, REINVOCATION_POLICIES};
+use super::types::{FailurePolicy, MatchPolicy};
 use crate::catalog::expressions::Scope;
 use crate::catalog::json_fields::{items_mut, set_default};
 use crate::catalog::{
     Column, Strategy, age_cell, checks, field_rules, label_selector, name_cell, published,
 };
+use crate::keyword::Keyword;
 
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
@@ -35,17 +37,18 @@ impl Strategy for WebhookConfiguration {
                 set_default(webhook, "reinvocationPolicy", "Never");
             }
             rules::default_scopes(webhook, "rules");
-            if let Some(service) = webhook.pointer_mut("/clientConfig/service") {
-                set_default(service, "port", 443);
-            }
+            let mut webhook = admissionregistration_v1::MutatingWebhook::edit(webhook);
+            webhook.client_config().service().port().set_default(443);
         }
     }
 
     /// Kubernetes has stored these as `v1beta1`, with the same fields. Left unreadable, such a
     /// webhook would never be called.
     fn convert_from_storage(&self, object: &mut Value) {
-        if object["apiVersion"] == "admissionregistration.k8s.io/v1beta1" {
-            object["apiVersion"] = "admissionregistration.k8s.io/v1".into();
+        if TypeMeta::of(object).api_version() == "admissionregistration.k8s.io/v1beta1" {
+            TypeMeta::edit(object)
+                .api_version()
+                .set("admissionregistration.k8s.io/v1");
         }
     }
 
@@ -135,13 +138,13 @@ impl WebhookConfiguration {
         }
         checks::optional_one_of(
             webhook.failure_policy(),
-            &FAILURE_POLICIES,
+            FailurePolicy::NAMES,
             format_args!("{path}.failurePolicy"),
             errors,
         );
         checks::optional_one_of(
             webhook.match_policy(),
-            &MATCH_POLICIES,
+            MatchPolicy::NAMES,
             format_args!("{path}.matchPolicy"),
             errors,
         );

@@ -3,7 +3,7 @@
 use kontiki_schema::status::FieldError;
 use kontiki_schema::structural::{default_definition, validate_definition};
 use kontiki_schema::typed::{self, apiextensions_v1};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::catalog::custom::{CLEANUP, conditions, invalid_ca_bundle};
 use crate::catalog::json_fields::{keep_field, set_meta};
@@ -18,7 +18,12 @@ impl Strategy for CustomResourceDefinition {
     }
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
-        object["status"] = json!({"conditions": null, "acceptedNames": {"plural": "", "kind": ""}});
+        let mut definition = apiextensions_v1::CustomResourceDefinition::edit(object);
+        let mut status = definition.status().reset();
+        status.conditions().set_json(Value::Null);
+        let mut names = status.accepted_names().create();
+        names.plural().set("");
+        names.kind().set("");
         default_definition(object);
     }
 

@@ -58,20 +58,14 @@ impl Strategy for ApiService {
 
     /// What this server serves itself is always available.
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
-        let Some(map) = object.as_object_mut() else {
-            return;
-        };
-        map.shift_remove("status");
-        if !map.get("spec").is_some_and(|spec| {
-            apiregistration_v1::APIServiceSpec::of(spec)
-                .service()
-                .is_present()
-        }) {
+        let mut api_service = apiregistration_v1::APIService::edit(object);
+        api_service.status().remove();
+        if !api_service.view().spec().service().is_present() {
             let condition = json!({
                 "type": "Available", "status": "True", "lastTransitionTime": ctx.now, "reason": "Local",
                 "message": "Local APIServices are always available",
             });
-            map.insert("status".to_owned(), json!({"conditions": [condition]}));
+            api_service.status().create().conditions().push(condition);
         }
     }
 

@@ -27,9 +27,9 @@ impl Strategy for ControllerRevision {
     /// The nulls of a request are dropped, but a revision of Kubernetes before 1.34 has some. Its
     /// `data` must stay as it is, because kube-controller-manager compares the bytes.
     fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        let mut data = old["data"].clone();
+        let mut data = apps_v1::ControllerRevision::of(old).data().clone();
         drop_nulls(&mut data);
-        if new["data"] == data {
+        if *apps_v1::ControllerRevision::of(new).data() == data {
             keep_field(new, old, "data");
         }
     }

@@ -1,18 +1,26 @@
 //! DaemonSet: one pod on each matching node.
 
 use kontiki_schema::status::FieldError;
-use kontiki_schema::typed::apps_v1;
+use kontiki_schema::typed::{apps_v1, meta_v1};
 use serde_json::{Value, json};
 
 use super::workload::{self, Validator};
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::{self, immutable, none_negative, not_negative};
-use crate::catalog::json_fields::{is_set, keep_field, labels_text, object_mut, remove, same};
+use crate::catalog::json_fields::{is_set, keep_field, labels_text, object_mut, same};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell};
+use crate::keyword::{Keyword, keywords};
 
 /// Counts changes of the pod template. Older versions of the API had a field for it.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
+
+keywords! {
+    enum UpdateStrategy {
+        RollingUpdate,
+        OnDelete,
+    }
+}
 
 static COLUMNS: [Column; 11] = [
     NAME_COLUMN,
@@ -54,8 +62,10 @@ impl Strategy for DaemonSet {
         spec.revision_history_limit().set_default(10);
 
         let mut strategy = spec.update_strategy().create();
-        strategy.type_().set_default_zero("RollingUpdate");
-        if strategy.view().type_() == "RollingUpdate" {
+        strategy
+            .type_()
+            .set_default_zero(UpdateStrategy::RollingUpdate);
+        if UpdateStrategy::RollingUpdate.is(strategy.view().type_()) {
             let mut rolling = strategy.rolling_update().create();
             rolling.max_unavailable().set_default(1);
             rolling.max_surge().set_default(0);
@@ -63,9 +73,13 @@ impl Strategy for DaemonSet {
     }
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
-        object["status"] = json!({
-            "currentNumberScheduled": 0, "numberMisscheduled": 0, "desiredNumberScheduled": 0, "numberReady": 0,
-        });
+        let mut set = apps_v1::DaemonSet::edit(object);
+        let mut status = set.status().reset();
+        status.current_number_scheduled().set(0);
+        status.number_misscheduled().set(0);
+        status.desired_number_scheduled().set(0);
+        status.number_ready().set(0);
+
         let generation = template_generation(apps_v1::DaemonSet::of(object)).max(1);
         set_template_generation(object, generation);
     }
@@ -187,12 +201,10 @@ impl Strategy for DaemonSet {
 /// The annotation stands for a field of the spec, so whoever asks for metadata only does not get
 /// it.
 pub(crate) fn hide_template_generation(metadata: &mut Value) {
-    let Some(annotations) = metadata.get_mut("annotations") else {
-        return;
-    };
-    remove(annotations, TEMPLATE_GENERATION);
-    if !is_set(annotations, "") {
-        remove(metadata, "annotations");
+    let mut metadata = meta_v1::ObjectMeta::edit(metadata);
+    metadata.annotations().entry(TEMPLATE_GENERATION).remove();
+    if !is_set(metadata.annotations().json(), "") {
+        metadata.annotations().remove();
     }
 }
 
@@ -216,9 +228,9 @@ fn set_template_generation(object: &mut Value, generation: i64) {
 fn update_strategy(strategy: apps_v1::DaemonSetUpdateStrategy<'_>, errors: &mut Vec<FieldError>) {
     let rolling = strategy.rolling_update();
     let path = "spec.updateStrategy.rollingUpdate";
-    match strategy.type_() {
-        "OnDelete" => {}
-        "RollingUpdate" => {
+    match UpdateStrategy::parse(strategy.type_()) {
+        Some(UpdateStrategy::OnDelete) => {}
+        Some(UpdateStrategy::RollingUpdate) => {
             let unavailable = rolling.max_unavailable();
             let surge = rolling.max_surge();
             for (value, field) in [(unavailable, "maxUnavailable"), (surge, "maxSurge")] {
@@ -248,13 +260,13 @@ fn update_strategy(strategy: apps_v1::DaemonSetUpdateStrategy<'_>, errors: &mut 
                 _ => {}
             }
         }
-        other => {
+        None => {
             // The keys are capitalized because upstream prints its Go struct.
-            let shown = json!({"Type": other, "RollingUpdate": rolling.json()});
+            let shown = json!({"Type": strategy.type_(), "RollingUpdate": rolling.json()});
             errors.push(field_rules::unsupported(
                 "spec.updateStrategy",
                 &shown,
-                &["RollingUpdate", "OnDelete"],
+                UpdateStrategy::NAMES,
             ));
         }
     }

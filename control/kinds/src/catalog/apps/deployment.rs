@@ -10,6 +10,14 @@ use crate::catalog::field_rules::{self, immutable, not_negative};
 use crate::catalog::json_fields::{keep_field, same};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell, scale};
+use crate::keyword::{Keyword, keywords};
+
+keywords! {
+    enum UpdateStrategy {
+        Recreate,
+        RollingUpdate,
+    }
+}
 
 static COLUMNS: [Column; 8] = [
     NAME_COLUMN,
@@ -41,8 +49,10 @@ impl Strategy for Deployment {
         spec.progress_deadline_seconds().set_default(600);
 
         let mut strategy = spec.strategy().create();
-        strategy.type_().set_default_zero("RollingUpdate");
-        if strategy.view().type_() == "RollingUpdate" {
+        strategy
+            .type_()
+            .set_default_zero(UpdateStrategy::RollingUpdate);
+        if UpdateStrategy::RollingUpdate.is(strategy.view().type_()) {
             let mut rolling = strategy.rolling_update().create();
             rolling.max_unavailable().set_default("25%");
             rolling.max_surge().set_default("25%");
@@ -58,7 +68,9 @@ impl Strategy for Deployment {
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "spec");
-        keep_field(&mut new["metadata"], typed::metadata(old).json(), "labels");
+        if let Some(metadata) = typed::edit_metadata(new).json_mut() {
+            keep_field(metadata, typed::metadata(old).json(), "labels");
+        }
     }
 
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
@@ -193,15 +205,15 @@ impl Strategy for Deployment {
 fn update_strategy(strategy: apps_v1::DeploymentStrategy<'_>, errors: &mut Vec<FieldError>) {
     let path = "spec.strategy.rollingUpdate";
     let rolling = strategy.rolling_update();
-    match strategy.type_() {
-        "Recreate" if rolling.is_present() => {
+    match UpdateStrategy::parse(strategy.type_()) {
+        Some(UpdateStrategy::Recreate) if rolling.is_present() => {
             errors.push(FieldError::forbidden(
                 path,
                 "may not be specified when strategy `type` is 'Recreate'",
             ));
         }
-        "Recreate" => {}
-        "RollingUpdate" => {
+        Some(UpdateStrategy::Recreate) => {}
+        Some(UpdateStrategy::RollingUpdate) => {
             let unavailable = rolling.max_unavailable();
             let surge = rolling.max_surge();
             int_or_percent::validate(unavailable, &format!("{path}.maxUnavailable"), errors);
@@ -216,13 +228,13 @@ fn update_strategy(strategy: apps_v1::DeploymentStrategy<'_>, errors: &mut Vec<F
             }
             int_or_percent::at_most_all(unavailable, &format!("{path}.maxUnavailable"), errors);
         }
-        other => {
+        None => {
             // The keys are capitalized because upstream prints its Go struct.
-            let shown = json!({"Type": other, "RollingUpdate": rolling.json()});
+            let shown = json!({"Type": strategy.type_(), "RollingUpdate": rolling.json()});
             errors.push(field_rules::unsupported(
                 "spec.strategy",
                 &shown,
-                &["Recreate", "RollingUpdate"],
+                UpdateStrategy::NAMES,
             ));
         }
     }

@@ -2,7 +2,7 @@
 
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{apps_v1, autoscaling_v1};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::workload::{self, Validator};
 use crate::catalog::core::pod::annotations;
@@ -37,7 +37,11 @@ impl Strategy for ReplicaSet {
     }
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
-        object["status"] = json!({"replicas": 0});
+        apps_v1::ReplicaSet::edit(object)
+            .status()
+            .reset()
+            .replicas()
+            .set(0);
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {

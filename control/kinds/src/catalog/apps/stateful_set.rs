@@ -8,9 +8,19 @@ use serde_json::{Value, json};
 use super::workload::{self, Validator};
 use crate::catalog::core::{persistent_volume_claim as claim, pod_template};
 use crate::catalog::field_rules::{immutable, not_negative};
-use crate::catalog::json_fields::remove;
-use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, checks};
-use crate::catalog::{age_cell, int_or_percent, name_cell, scale};
+use crate::catalog::{
+    AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, int_or_percent,
+    name_cell, scale,
+};
+use crate::keyword::{Keyword, keywords};
+
+keywords! {
+    enum UpdateStrategy {
+        RollingUpdate,
+        OnDelete,
+        Recreate,
+    }
+}
 
 static COLUMNS: [Column; 5] = [
     NAME_COLUMN,
@@ -48,18 +58,21 @@ impl Strategy for StatefulSet {
 
         let mut strategy = spec.update_strategy().create();
         if strategy.view().type_().is_empty() {
-            strategy.type_().set("RollingUpdate");
+            strategy.type_().set(UpdateStrategy::RollingUpdate);
             strategy.rolling_update().create();
         }
         // As upstream, an explicit type without `rollingUpdate` gets no defaults.
-        if strategy.view().type_() == "RollingUpdate" {
+        if UpdateStrategy::RollingUpdate.is(strategy.view().type_()) {
             strategy.rolling_update().partition().set_default(0);
             strategy.rolling_update().max_unavailable().set_default(1);
         }
     }
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
-        object["status"] = json!({"replicas": 0, "availableReplicas": 0});
+        let mut set = apps_v1::StatefulSet::edit(object);
+        let mut status = set.status().reset();
+        status.replicas().set(0);
+        status.available_replicas().set(0);
     }
 
     fn validate_name(&self, name: &str) -> Option<String> {
@@ -227,18 +240,18 @@ impl Strategy for StatefulSet {
 /// sets the host name.
 fn with_claims(spec: apps_v1::StatefulSetSpec<'_>) -> Value {
     let mut template = spec.template().json().clone();
-    let Some(pod) = template.get_mut("spec").filter(|pod| pod.is_object()) else {
-        return template;
-    };
-    remove(pod, "hostname");
-    remove(pod, "subdomain");
+    let mut edited = core_v1::PodTemplateSpec::edit(&mut template);
+    let mut pod = edited.spec();
+    pod.hostname().remove();
+    pod.subdomain().remove();
 
     let claims = spec
         .volume_claim_templates()
         .iter()
         .map(|template| template.metadata().name());
     let claims: std::collections::BTreeSet<&str> = claims.collect();
-    let own = core_v1::PodSpec::of(pod)
+    let own = pod
+        .view()
         .volumes()
         .iter()
         .filter(|volume| !claims.contains(volume.name()))
@@ -248,21 +261,21 @@ fn with_claims(spec: apps_v1::StatefulSetSpec<'_>) -> Value {
         .iter()
         .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
     let volumes: Vec<Value> = claimed.chain(own).collect();
-    pod["volumes"] = volumes.into();
+    pod.volumes().set_items(volumes);
     template
 }
 
 fn update_strategy(strategy: apps_v1::StatefulSetUpdateStrategy<'_>, errors: &mut Vec<FieldError>) {
     let rolling = strategy.rolling_update();
     let path = "spec.updateStrategy.rollingUpdate";
-    match strategy.type_() {
-        "OnDelete" | "Recreate" => {
+    match UpdateStrategy::parse(strategy.type_()) {
+        Some(UpdateStrategy::OnDelete | UpdateStrategy::Recreate) => {
             if rolling.is_present() {
                 let detail = "only allowed for updateStrategy 'RollingUpdate'";
                 errors.push(FieldError::invalid(path, rolling.json(), detail));
             }
         }
-        "RollingUpdate" => {
+        Some(UpdateStrategy::RollingUpdate) => {
             not_negative(
                 rolling.partition(),
                 format_args!("{path}.partition"),
@@ -280,9 +293,9 @@ fn update_strategy(strategy: apps_v1::StatefulSetUpdateStrategy<'_>, errors: &mu
             }
             int_or_percent::at_most_all(most, &path, errors);
         }
-        other => {
+        None => {
             // The keys are capitalized because upstream prints its Go struct.
-            let shown = json!({"Type": other, "RollingUpdate": rolling.json()});
+            let shown = json!({"Type": strategy.type_(), "RollingUpdate": rolling.json()});
             let detail = "must be 'RollingUpdate', 'OnDelete', or 'Recreate'";
             errors.push(FieldError::invalid("spec.updateStrategy", &shown, detail));
         }

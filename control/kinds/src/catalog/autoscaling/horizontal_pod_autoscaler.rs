@@ -14,6 +14,7 @@ use crate::catalog::json_fields::{keep_field, same};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, name_cell};
 
 mod metrics;
+mod types;
 mod v1;
 mod validate;
 
@@ -80,7 +81,8 @@ impl Strategy for HorizontalPodAutoscaler {
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
         self.in_v2(object, |object| {
-            object["status"] = json!({"desiredReplicas": 0})
+            let mut autoscaler = autoscaling_v2::HorizontalPodAutoscaler::edit(object);
+            autoscaler.status().reset().desired_replicas().set(0);
         });
     }
 
@@ -93,12 +95,12 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
-        !same(&self.as_v2(new)["spec"], &self.as_v2(old)["spec"])
+        !same(spec_of(&self.as_v2(new)), spec_of(&self.as_v2(old)))
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let object = self.as_v2(object);
-        let mut errors = validate::spec(&object["spec"]);
+        let mut errors = validate::spec(spec_of(&object));
 
         // No decoder has seen the fields that come from annotations.
         if self.is_v1
@@ -186,6 +188,12 @@ impl Strategy for HorizontalPodAutoscaler {
             age_cell(object, now),
         ]
     }
+}
+
+fn spec_of(object: &Value) -> &Value {
+    autoscaling_v2::HorizontalPodAutoscaler::of(object)
+        .spec()
+        .json()
 }
 
 fn default(object: &mut Value) {

@@ -7,7 +7,8 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{batch_v1, core_v1};
 use serde_json::{Value, json};
 
-use super::job_spec;
+use super::job_spec::{self, CompletionMode};
+use crate::catalog::condition::ConditionStatus;
 use crate::catalog::core::pod::annotations;
 use crate::catalog::core::pod_template::{self, name_warning};
 use crate::catalog::field_rules::{immutable, none_negative};
@@ -16,12 +17,25 @@ use crate::catalog::{
     AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age, age_cell, json_fields, label_selector,
     name_cell,
 };
+use crate::keyword::{Keyword, keywords};
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 const NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 /// The names of both labels before 1.27, which programs still select by.
 const OLD_UID_LABEL: &str = "controller-uid";
 const OLD_NAME_LABEL: &str = "job-name";
+
+keywords! {
+    enum JobCondition {
+        Suspended,
+        /// The job will fail once its pods have stopped.
+        FailureTarget,
+        /// The job will be complete once its pods have stopped.
+        SuccessCriteriaMet,
+        Failed,
+        Complete,
+    }
+}
 
 static COLUMNS: [Column; 8] = [
     NAME_COLUMN,
@@ -62,7 +76,8 @@ impl Strategy for Job {
         // With a limit per index, the limit for the whole Job must not end it first.
         spec.backoff_limit()
             .set_default(if per_index { i32::MAX } else { 6 });
-        spec.completion_mode().set_default("NonIndexed");
+        spec.completion_mode()
+            .set_default(CompletionMode::NonIndexed);
         spec.suspend().set_default(false);
         spec.manual_selector().set_default(false);
 
@@ -77,7 +92,7 @@ impl Strategy for Job {
     }
 
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
-        object["status"] = json!({});
+        batch_v1::Job::edit(object).status().reset();
         let job = batch_v1::Job::of(object);
         if !job.spec().manual_selector().unwrap_or(false) {
             // A job that has its template's labels also gets the generated ones.
@@ -134,7 +149,7 @@ impl Strategy for Job {
         let old_spec = old.spec();
         let mut errors = Vec::new();
 
-        if new_spec.completion_mode() != Some("Indexed") {
+        if !CompletionMode::Indexed.is(new_spec.completion_mode()) {
             errors.extend(immutable(new.json(), old.json(), &["completions"]));
         } else if new_spec.completions() != old_spec.completions()
             && new_spec.completions() != new_spec.parallelism()
@@ -281,7 +296,7 @@ fn host_names(job: batch_v1::Job<'_>) -> Option<FieldError> {
         .completions()
         .filter(|completions| *completions > 0)?;
     let name = job.metadata().name();
-    let indexed = job.spec().completion_mode() == Some("Indexed");
+    let indexed = CompletionMode::Indexed.is(job.spec().completion_mode());
     let last = format!("{name}-{}", completions - 1);
     (indexed && names::dns1123_label(&last).is_some()).then(|| {
         let detail = format!("will not able to create pod with invalid DNS label: {last}");
@@ -334,7 +349,7 @@ fn generated_selector(job: batch_v1::Job<'_>, errors: &mut Vec<FieldError>) {
 /// pods.
 fn template_change(new: batch_v1::Job<'_>, old: batch_v1::Job<'_>) -> Option<FieldError> {
     let suspended = old.spec().suspend().unwrap_or(false)
-        && (old.status().start_time().is_none() || has(old, "Suspended"))
+        && (old.status().start_time().is_none() || has(old, JobCondition::Suspended))
         && old.status().active() == 0;
     let template = new.spec().template();
     let mut allowed = old.spec().template().json().clone();
@@ -387,34 +402,34 @@ fn keep_scheduling(allowed: &mut Value, new: core_v1::PodTemplateSpec<'_>) {
 pub(super) fn default_conditions(mut policy: batch_v1::PodFailurePolicySetter<'_>) {
     for mut rule in policy.rules().iter_mut() {
         for mut condition in rule.on_pod_conditions().iter_mut() {
-            condition.status().set_default_zero("True");
+            condition.status().set_default_zero(ConditionStatus::True);
         }
     }
 }
 
-fn has(job: batch_v1::Job<'_>, condition: &str) -> bool {
+fn has(job: batch_v1::Job<'_>, condition: JobCondition) -> bool {
     job.status()
         .conditions()
         .iter()
-        .any(|c| c.type_() == condition && c.status() == "True")
+        .any(|c| condition.is(c.type_()) && ConditionStatus::True.is(c.status()))
 }
 
 fn state(job: batch_v1::Job<'_>) -> &'static str {
-    if has(job, "Complete") {
-        "Complete"
-    } else if has(job, "Failed") {
-        "Failed"
-    } else if job.metadata().deletion_timestamp().is_some() {
-        "Terminating"
-    } else if has(job, "Suspended") {
-        "Suspended"
-    } else if has(job, "FailureTarget") {
-        "FailureTarget"
-    } else if has(job, "SuccessCriteriaMet") {
-        "SuccessCriteriaMet"
-    } else {
-        "Running"
+    let first_of =
+        |conditions: &[JobCondition]| conditions.iter().copied().find(|it| has(job, *it));
+
+    if let Some(ending) = first_of(&[JobCondition::Complete, JobCondition::Failed]) {
+        return ending.name();
     }
+    if job.metadata().deletion_timestamp().is_some() {
+        return "Terminating";
+    }
+    first_of(&[
+        JobCondition::Suspended,
+        JobCondition::FailureTarget,
+        JobCondition::SuccessCriteriaMet,
+    ])
+    .map_or("Running", JobCondition::name)
 }
 
 fn completions(job: batch_v1::Job<'_>) -> String {

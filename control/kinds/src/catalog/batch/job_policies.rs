@@ -7,7 +7,9 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, batch_v1};
 use serde_json::json;
 
+use crate::catalog::condition::ConditionStatus;
 use crate::catalog::field_rules::{invalid_whole, not_negative};
+use crate::keyword::{Keyword, keywords};
 
 const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
@@ -15,6 +17,29 @@ const CONDITIONS_MAX: usize = 20;
 const INDEXES_SIZE_MAX: usize = 64 * 1024;
 
 const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
+
+keywords! {
+    enum ExitCodesOperator {
+        In,
+        NotIn,
+    }
+}
+
+/// Why a list of indexes is malformed, in upstream's words.
+#[derive(Debug, thiserror::Error)]
+enum IndexesError<'a> {
+    #[error("cannot convert string to integer for index: {0:?}")]
+    NotANumber(&'a str),
+    #[error("too large index: {0:?}")]
+    TooLarge(&'a str),
+    #[error("non-increasing order, previous: {previous}, current: {current}")]
+    Unordered { previous: i64, current: i64 },
+    #[error(
+        "the fragment {0:?} violates the requirement that an index interval can have at most two \
+         parts separated by '-'"
+    )]
+    TooManyParts(&'a str),
+}
 
 pub(super) fn pod_failure_policy(
     spec: batch_v1::JobSpec<'_>,
@@ -87,7 +112,7 @@ fn exit_codes(
 ) {
     one_of(
         codes.operator(),
-        &["In", "NotIn"],
+        ExitCodesOperator::NAMES,
         format!("{path}.operator"),
         errors,
     );
@@ -127,7 +152,7 @@ fn exit_codes(
     let mut seen = HashSet::new();
     for (index, value) in values.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        if value == 0 && codes.operator() == "In" {
+        if value == 0 && ExitCodesOperator::In.is(codes.operator()) {
             errors.push(FieldError::invalid(
                 path.as_str(),
                 &json!(value),
@@ -164,7 +189,7 @@ fn pod_conditions(
         }
         one_of(
             condition.status(),
-            &["False", "True", "Unknown"],
+            ConditionStatus::NAMES,
             format!("{path}.status"),
             errors,
         );
@@ -246,16 +271,14 @@ fn success_rule(
 }
 
 /// The number of indexes in a list such as `1,3-5`.
-fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
+fn count_indexes<'a>(text: &'a str, completions: i64) -> Result<i64, IndexesError<'a>> {
     if text.is_empty() {
         return Ok(0);
     }
 
-    let index = |text: &str| match text.parse::<i64>() {
-        Err(_) => Err(format!(
-            "cannot convert string to integer for index: {text:?}"
-        )),
-        Ok(index) if index >= completions => Err(format!("too large index: {text:?}")),
+    let index = |text: &'a str| match text.parse::<i64>() {
+        Err(_) => Err(IndexesError::NotANumber(text)),
+        Ok(index) if index >= completions => Err(IndexesError::TooLarge(text)),
         Ok(index) => Ok(index),
     };
 
@@ -268,24 +291,21 @@ fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
                 let first = index(first)?;
                 let last = index(last)?;
                 if first >= last {
-                    return Err(format!(
-                        "non-increasing order, previous: {first}, current: {last}"
-                    ));
+                    return Err(IndexesError::Unordered {
+                        previous: first,
+                        current: last,
+                    });
                 }
                 (first, last)
             }
-            _ => {
-                return Err(format!(
-                    "the fragment {interval:?} violates the requirement that an index interval can have at most two parts \
-                     separated by '-'"
-                ));
-            }
+            _ => return Err(IndexesError::TooManyParts(interval)),
         };
 
         if let Some(previous) = previous.filter(|previous| *previous >= first) {
-            return Err(format!(
-                "non-increasing order, previous: {previous}, current: {first}"
-            ));
+            return Err(IndexesError::Unordered {
+                previous,
+                current: first,
+            });
         }
         total += last - first + 1;
         previous = Some(last);
@@ -312,7 +332,7 @@ mod tests {
             ("5-4", Err("non-increasing order, previous: 5, current: 4")),
         ] {
             assert_eq!(
-                count_indexes(text, 10),
+                count_indexes(text, 10).map_err(|error| error.to_string()),
                 expected.map_err(str::to_owned),
                 "{text}"
             );

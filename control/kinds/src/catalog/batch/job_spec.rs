@@ -7,6 +7,7 @@ use super::job_policies::{pod_failure_policy, success_policy};
 use crate::catalog::checks;
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::none_negative;
+use crate::keyword::{Keyword, keywords};
 
 const PARALLELISM_MAX: i64 = 100_000;
 const FAILED_INDEXES_MAX: i64 = 100_000;
@@ -14,6 +15,14 @@ const FAILED_INDEXES_MAX: i64 = 100_000;
 const MANY_COMPLETIONS: i64 = 100_000;
 const MANY_COMPLETIONS_MAX: i64 = 10_000;
 const MANAGED_BY_SIZE_MAX: usize = 63;
+
+keywords! {
+    pub(super) enum CompletionMode {
+        NonIndexed,
+        /// Each pod has an index, and each index must succeed once.
+        Indexed,
+    }
+}
 
 /// Validates everything but the selector.
 pub(super) fn validate(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
@@ -39,10 +48,12 @@ pub(super) fn validate(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec
         managed_by(manager, &format!("{path}.managedBy"), errors);
     }
 
-    let mode = spec.completion_mode().unwrap_or_default();
-    match mode {
-        "Indexed" => indexed(spec, path, errors),
-        _ if mode == "NonIndexed" || spec.completion_mode().is_none() => {
+    let mode = spec
+        .completion_mode()
+        .unwrap_or(CompletionMode::NonIndexed.name());
+    match CompletionMode::parse(mode) {
+        Some(CompletionMode::Indexed) => indexed(spec, path, errors),
+        Some(CompletionMode::NonIndexed) => {
             let limits = [
                 ("backoffLimitPerIndex", spec.backoff_limit_per_index()),
                 ("maxFailedIndexes", spec.max_failed_indexes()),
@@ -56,11 +67,11 @@ pub(super) fn validate(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec
                 ));
             }
         }
-        other => {
+        None => {
             errors.push(FieldError::not_supported(
                 format!("{path}.completionMode"),
-                other,
-                &["NonIndexed", "Indexed"],
+                mode,
+                CompletionMode::NAMES,
             ));
         }
     }
@@ -70,7 +81,7 @@ pub(super) fn validate(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec
     }
     if spec.success_policy().is_present() {
         let path = format!("{path}.successPolicy");
-        if mode == "Indexed" {
+        if CompletionMode::Indexed.is(mode) {
             success_policy(spec, &path, errors);
         } else {
             errors.push(FieldError::invalid(
@@ -205,7 +216,7 @@ fn restart_policy(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec<Fiel
 /// Very large jobs cannot record all of their indexes. `path` is that of the job spec.
 pub(super) fn warnings(spec: batch_v1::JobSpec<'_>, path: &str) -> Vec<String> {
     let mut warnings = pod_template::warnings(spec.template(), &format!("{path}.template"));
-    if spec.completion_mode() == Some("Indexed")
+    if CompletionMode::Indexed.is(spec.completion_mode())
         && spec.completions() > Some(MANY_COMPLETIONS)
         && spec.parallelism() > Some(MANY_COMPLETIONS_MAX)
     {

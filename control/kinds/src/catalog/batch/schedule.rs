@@ -1,5 +1,6 @@
 //! Schedules in cron format, with the messages of the parser that upstream uses.
 
+use std::num::IntErrorKind;
 use std::ops::RangeInclusive;
 
 use kontiki_encodings::duration;
@@ -22,6 +23,45 @@ pub struct Calendar {
     pub days_of_week: u64,
     /// If both day fields are restricted, a day needs to match only one of them.
     pub either_day: bool,
+}
+
+/// The values that one field of a schedule selects.
+#[derive(Clone, Copy, Default)]
+struct Selection {
+    bits: u64,
+    /// Whether it is written as `*`, and so restricts nothing.
+    is_any: bool,
+}
+
+/// Why a field is malformed. Most variants quote the item of its list.
+#[derive(Debug, thiserror::Error)]
+enum SyntaxError<'a> {
+    #[error("too many hyphens: {0}")]
+    Hyphens(&'a str),
+    #[error("too many slashes: {0}")]
+    Slashes(&'a str),
+    #[error("beginning of range ({first}) below minimum ({least}): {item}")]
+    BelowMinimum {
+        first: u64,
+        least: u64,
+        item: &'a str,
+    },
+    #[error("end of range ({last}) above maximum ({most}): {item}")]
+    AboveMaximum { last: u64, most: u64, item: &'a str },
+    #[error("beginning of range ({first}) beyond end of range ({last}): {item}")]
+    Reversed {
+        first: u64,
+        last: u64,
+        item: &'a str,
+    },
+    #[error("step of range should be a positive number: {0}")]
+    ZeroStep(&'a str),
+    #[error("negative number ({number}) not allowed: {text}")]
+    Negative { number: i64, text: &'a str },
+    #[error("failed to parse int from {0}: strconv.Atoi: parsing {0:?}: value out of range")]
+    Overflow(&'a str),
+    #[error("failed to parse int from {0}: strconv.Atoi: parsing {0:?}: invalid syntax")]
+    NotANumber(&'a str),
 }
 
 struct Field {
@@ -94,43 +134,38 @@ pub fn parse(text: &str) -> Result<Schedule, String> {
         ));
     }
 
-    let mut bits = [(0, false); 5];
-    for ((bits, word), field) in bits.iter_mut().zip(words).zip(&FIELDS) {
-        *bits = field.parse(word)?;
+    let mut selections = [Selection::default(); 5];
+    for ((selection, word), field) in selections.iter_mut().zip(words).zip(&FIELDS) {
+        *selection = field.parse(word).map_err(|error| error.to_string())?;
     }
 
-    let [
-        (minutes, _),
-        (hours, _),
-        (days_of_month, any_date),
-        (months, _),
-        (days_of_week, any_weekday),
-    ] = bits;
+    let [minutes, hours, days_of_month, months, days_of_week] = selections;
     // Cron's rule: if both day fields are restricted, a match of either is enough.
-    let either_day = !any_date && !any_weekday;
+    let either_day = !days_of_month.is_any && !days_of_week.is_any;
     Ok(Schedule::Calendar(Calendar {
-        minutes,
-        hours,
-        days_of_month,
-        months,
-        days_of_week,
+        minutes: minutes.bits,
+        hours: hours.bits,
+        days_of_month: days_of_month.bits,
+        months: months.bits,
+        days_of_week: days_of_week.bits,
         either_day,
     }))
 }
 
 impl Field {
-    /// The values of a comma-separated list, and whether it contains `*`.
-    fn parse(&self, list: &str) -> Result<(u64, bool), String> {
-        let mut all = (0, false);
+    /// The values of a comma-separated list.
+    fn parse<'a>(&self, list: &'a str) -> Result<Selection, SyntaxError<'a>> {
+        let mut all = Selection::default();
         for item in list.split(',').filter(|item| !item.is_empty()) {
-            let (bits, any) = self.parse_range(item)?;
-            all = (all.0 | bits, all.1 || any);
+            let range = self.parse_range(item)?;
+            all.bits |= range.bits;
+            all.is_any |= range.is_any;
         }
         Ok(all)
     }
 
     /// `*`, `3`, `3-5`, each with an optional step: `*/2`.
-    fn parse_range(&self, item: &str) -> Result<(u64, bool), String> {
+    fn parse_range<'a>(&self, item: &'a str) -> Result<Selection, SyntaxError<'a>> {
         let least = *self.range.start();
         let most = *self.range.end();
         let parts: Vec<&str> = item.split('/').collect();
@@ -140,7 +175,7 @@ impl Field {
             _ if any => (least, most),
             [only] => (self.value(only)?, self.value(only)?),
             [first, last] => (self.value(first)?, self.value(last)?),
-            _ => return Err(format!("too many hyphens: {item}")),
+            _ => return Err(SyntaxError::Hyphens(item)),
         };
 
         let step = match parts.as_slice() {
@@ -152,36 +187,33 @@ impl Field {
                 }
                 number(step)?
             }
-            _ => return Err(format!("too many slashes: {item}")),
+            _ => return Err(SyntaxError::Slashes(item)),
         };
 
         if first < least {
-            return Err(format!(
-                "beginning of range ({first}) below minimum ({least}): {item}"
-            ));
+            return Err(SyntaxError::BelowMinimum { first, least, item });
         }
         if last > most {
-            return Err(format!(
-                "end of range ({last}) above maximum ({most}): {item}"
-            ));
+            return Err(SyntaxError::AboveMaximum { last, most, item });
         }
         if first > last {
-            return Err(format!(
-                "beginning of range ({first}) beyond end of range ({last}): {item}"
-            ));
+            return Err(SyntaxError::Reversed { first, last, item });
         }
         if step == 0 {
-            return Err(format!("step of range should be a positive number: {item}"));
+            return Err(SyntaxError::ZeroStep(item));
         }
 
         let bits = (first..=last)
             .filter(|value| (value - first) % step == 0)
             .fold(0, |bits, value| bits | (1 << value));
         // As in upstream's parser, `*/2` counts as a restriction.
-        Ok((bits, any && step == 1))
+        Ok(Selection {
+            bits,
+            is_any: any && step == 1,
+        })
     }
 
-    fn value(&self, text: &str) -> Result<u64, String> {
+    fn value<'a>(&self, text: &'a str) -> Result<u64, SyntaxError<'a>> {
         let named = self
             .names
             .iter()
@@ -193,25 +225,12 @@ impl Field {
     }
 }
 
-fn number(text: &str) -> Result<u64, String> {
-    match text.parse::<i64>() {
-        Ok(number) => u64::try_from(number)
-            .map_err(|_| format!("negative number ({number}) not allowed: {text}")),
-        Err(error) => {
-            let out_of_range = matches!(
-                error.kind(),
-                std::num::IntErrorKind::PosOverflow | std::num::IntErrorKind::NegOverflow
-            );
-            let why = if out_of_range {
-                "value out of range"
-            } else {
-                "invalid syntax"
-            };
-            Err(format!(
-                "failed to parse int from {text}: strconv.Atoi: parsing {text:?}: {why}"
-            ))
-        }
-    }
+fn number(text: &str) -> Result<u64, SyntaxError<'_>> {
+    let number = text.parse::<i64>().map_err(|error| match error.kind() {
+        IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => SyntaxError::Overflow(text),
+        _ => SyntaxError::NotANumber(text),
+    })?;
+    u64::try_from(number).map_err(|_| SyntaxError::Negative { number, text })
 }
 
 #[cfg(test)]

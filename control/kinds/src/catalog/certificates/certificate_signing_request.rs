@@ -14,8 +14,12 @@ use kontiki_schema::typed::{Items, certificates_v1};
 use kontiki_tls::x509::{Certificate, Request, pem};
 use serde_json::{Map, Value, json};
 
+use crate::catalog::condition::ConditionStatus;
 use crate::catalog::json_fields::{items_mut, keep_field, object_mut, or_none, set_default};
-use crate::catalog::{Column, Context, Strategy, age, age_cell, checks, name_cell, published};
+use crate::catalog::{
+    Column, Context, Strategy, Target, age, age_cell, checks, name_cell, published,
+};
+use crate::keyword::{Keyword, keywords};
 
 const LIFETIME_MIN_S: i64 = 600;
 const USAGES: [&str; 23] = [
@@ -43,8 +47,15 @@ const USAGES: [&str; 23] = [
     "signing",
     "timestamping",
 ];
-/// Conditions that cannot be taken back.
-const FINAL_CONDITIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
+
+keywords! {
+    /// The conditions that cannot be taken back.
+    enum FinalCondition {
+        Approved,
+        Denied,
+        Failed,
+    }
+}
 
 #[derive(Debug)]
 pub struct CertificateSigningRequest;
@@ -75,10 +86,10 @@ impl Strategy for CertificateSigningRequest {
         };
 
         // A signer cannot edit the approver's conditions.
-        for decision in &FINAL_CONDITIONS[..2] {
+        for decision in [FinalCondition::Approved, FinalCondition::Denied] {
             let mut before = conditions(old, decision).into_iter();
             for condition in items_mut(status, "conditions").filter(|c| {
-                certificates_v1::CertificateSigningRequestCondition::of(c).type_() == *decision
+                decision.is(certificates_v1::CertificateSigningRequestCondition::of(c).type_())
             }) {
                 if let Some(before) = before.next() {
                     condition.clone_from(before);
@@ -184,11 +195,13 @@ impl Strategy for CertificateSigningRequest {
 
         let mut errors = Vec::new();
         let path = "status.conditions";
-        for name in FINAL_CONDITIONS {
-            let before = conditions(old, name);
-            let after = conditions(new, name);
+        let target = Target::of_subresource(subresource);
+        for &kind in FinalCondition::ALL {
+            let name = kind.name();
+            let before = conditions(old, kind);
+            let after = conditions(new, kind);
             // A signer may add `Failed` through `status`, but may not approve or deny.
-            let is_decision = name != "Failed" && subresource != "approval";
+            let is_decision = kind != FinalCondition::Failed && target != Some(Target::Approval);
             if after.len() < before.len() {
                 errors.push(FieldError::forbidden(
                     path,
@@ -203,7 +216,7 @@ impl Strategy for CertificateSigningRequest {
         }
 
         let certificate = new.status().certificate();
-        if subresource == "status" && certificate != old.status().certificate() {
+        if target == Some(Target::Status) && certificate != old.status().certificate() {
             if !old.status().certificate().is_empty() {
                 let detail = "updates may not modify existing certificate content";
                 errors.push(FieldError::forbidden("status.certificate", detail));
@@ -332,13 +345,13 @@ fn certificate_error(encoded: &str) -> Option<String> {
 
 fn conditions<'a>(
     request: certificates_v1::CertificateSigningRequest<'a>,
-    name: &str,
+    kind: FinalCondition,
 ) -> Vec<&'a Value> {
     request
         .status()
         .conditions()
         .iter()
-        .filter(|condition| condition.type_() == name)
+        .filter(|condition| kind.is(condition.type_()))
         .map(certificates_v1::CertificateSigningRequestCondition::json)
         .collect()
 }
@@ -376,10 +389,10 @@ fn validate_conditions(
         let path = format!("status.conditions[{index}]");
         let name = condition.type_();
         let status = condition.status();
-        let statuses: &[&str] = if FINAL_CONDITIONS.contains(&name) {
-            &["True"]
-        } else {
-            &["False", "True", "Unknown"]
+        let kind = FinalCondition::parse(name);
+        let statuses = match kind {
+            Some(_) => &[ConditionStatus::True.name()][..],
+            None => ConditionStatus::NAMES,
         };
 
         if name.is_empty() {
@@ -391,9 +404,12 @@ fn validate_conditions(
             checks::one_of(status, statuses, format!("{path}.status"), errors);
         }
 
-        if (name == "Approved" && seen.contains("Denied"))
-            || (name == "Denied" && seen.contains("Approved"))
-        {
+        let opposite = match kind {
+            Some(FinalCondition::Approved) => Some(FinalCondition::Denied),
+            Some(FinalCondition::Denied) => Some(FinalCondition::Approved),
+            Some(FinalCondition::Failed) | None => None,
+        };
+        if opposite.is_some_and(|opposite| seen.contains(opposite.name())) {
             let detail = "Approved and Denied conditions are mutually exclusive";
             errors.push(FieldError::invalid(
                 "status.conditions",
@@ -408,13 +424,17 @@ fn validate_conditions(
 }
 
 fn state(request: certificates_v1::CertificateSigningRequest<'_>) -> String {
-    let has = |name: &str| !conditions(request, name).is_empty();
-    let decision = match (has("Denied"), has("Approved")) {
+    let has = |kind| !conditions(request, kind).is_empty();
+    let decision = match (has(FinalCondition::Denied), has(FinalCondition::Approved)) {
         (true, _) => "Denied",
         (false, true) => "Approved",
         (false, false) => "Pending",
     };
-    let failed = if has("Failed") { ",Failed" } else { "" };
+    let failed = if has(FinalCondition::Failed) {
+        ",Failed"
+    } else {
+        ""
+    };
     let issued = if !request.status().certificate().is_empty() {
         ",Issued"
     } else {

@@ -18,7 +18,7 @@ pub(crate) struct Lease;
 
 impl Strategy for Lease {
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
-        if let Some(spec) = object.get_mut("spec") {
+        if let Some(spec) = coordination_v1::Lease::edit(object).spec().json_mut() {
             for field in DISABLED_FIELDS {
                 remove(spec, field);
             }
@@ -27,7 +27,7 @@ impl Strategy for Lease {
 
     fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         let old = coordination_v1::Lease::of(old);
-        if let Some(spec) = new.get_mut("spec") {
+        if let Some(spec) = coordination_v1::Lease::edit(new).spec().json_mut() {
             for field in DISABLED_FIELDS
                 .into_iter()
                 .filter(|field| old.spec().json().get(field).is_none())

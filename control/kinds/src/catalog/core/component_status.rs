@@ -4,7 +4,9 @@
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
+use crate::catalog::condition::ConditionStatus;
 use crate::catalog::{Column, NAME_COLUMN, Strategy, name_cell};
+use crate::keyword::Keyword;
 
 static COLUMNS: [Column; 4] = [
     NAME_COLUMN,
@@ -37,7 +39,7 @@ impl Strategy for ComponentStatus {
         let condition = core_v1::ComponentCondition::of(
             &core_v1::ComponentStatus::of(object).conditions().json()[0],
         );
-        let status = if condition.status() == "True" {
+        let status = if ConditionStatus::True.is(condition.status()) {
             "Healthy"
         } else {
             "Unhealthy"

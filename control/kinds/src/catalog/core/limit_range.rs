@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::catalog::core::resource_names;
 use crate::catalog::json_fields::{entries, is_set, items_mut, object_mut, set_default};
 use crate::catalog::{CREATED_AT_COLUMNS, Column, Context, Strategy, checks, created_at_cells};
+use crate::keyword::{Keyword, keywords};
 
 const LISTS: [&str; 5] = [
     "max",
@@ -20,7 +21,81 @@ const LISTS: [&str; 5] = [
     "defaultRequest",
     "maxLimitRequestRatio",
 ];
-const TYPES: [&str; 3] = ["Pod", "Container", "PersistentVolumeClaim"];
+
+keywords! {
+    /// What a limit applies to. A qualified name is valid too, and applies to nothing.
+    pub(crate) enum LimitType {
+        Pod,
+        Container,
+        PersistentVolumeClaim,
+    }
+}
+
+/// One of the lists of a limit, and how messages name an amount of it.
+struct Bound {
+    list: &'static str,
+    words: &'static str,
+}
+
+/// Two lists whose amounts must be in order.
+struct Order {
+    blamed: &'static str,
+    smaller: Bound,
+    larger: Bound,
+}
+
+const MIN: Bound = Bound {
+    list: "min",
+    words: "min value",
+};
+const MAX: Bound = Bound {
+    list: "max",
+    words: "max value",
+};
+const REQUEST: Bound = Bound {
+    list: "defaultRequest",
+    words: "default request value",
+};
+const DEFAULT: Bound = Bound {
+    list: "default",
+    words: "default value",
+};
+
+const ORDERS: [Order; 6] = [
+    Order {
+        blamed: MIN.list,
+        smaller: MIN,
+        larger: MAX,
+    },
+    Order {
+        blamed: REQUEST.list,
+        smaller: MIN,
+        larger: REQUEST,
+    },
+    Order {
+        blamed: REQUEST.list,
+        smaller: REQUEST,
+        larger: MAX,
+    },
+    Order {
+        blamed: REQUEST.list,
+        smaller: REQUEST,
+        larger: Bound {
+            words: "default limit value",
+            ..DEFAULT
+        },
+    },
+    Order {
+        blamed: DEFAULT.list,
+        smaller: MIN,
+        larger: DEFAULT,
+    },
+    Order {
+        blamed: DEFAULT.list,
+        smaller: DEFAULT,
+        larger: MAX,
+    },
+];
 
 #[derive(Debug)]
 pub(crate) struct LimitRange;
@@ -34,7 +109,7 @@ impl Strategy for LimitRange {
             for list in LISTS {
                 quantity::canonicalise_list(limit.get_mut(list));
             }
-            if core_v1::LimitRangeItem::of(limit).type_() == "Container" {
+            if LimitType::Container.is(core_v1::LimitRangeItem::of(limit).type_()) {
                 // Each list completes the next one.
                 fill(limit, "default", "max");
                 fill(limit, "defaultRequest", "default");
@@ -75,7 +150,7 @@ impl Strategy for LimitRange {
                     format!("{path}.type"),
                     &mut errors,
                 );
-            } else if !kind.contains('/') && !TYPES.contains(&kind) {
+            } else if !kind.contains('/') && LimitType::parse(kind).is_none() {
                 let detail = "must be a standard limit type or fully qualified";
                 errors.push(FieldError::invalid(
                     format!("{path}.type"),
@@ -87,7 +162,7 @@ impl Strategy for LimitRange {
             if !seen.insert(kind) {
                 errors.push(FieldError::duplicate(format!("{path}.type"), &kind.into()));
             }
-            item(limit, kind, &path, &mut errors);
+            item(limit, &path, &mut errors);
         }
         errors
     }
@@ -117,10 +192,11 @@ fn fill(limit: &mut Value, list: &str, from: &str) {
     }
 }
 
-fn item(limit: core_v1::LimitRangeItem<'_>, kind: &str, path: &str, errors: &mut Vec<FieldError>) {
+fn item(limit: core_v1::LimitRangeItem<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let kind = LimitType::parse(limit.type_());
     let mut names = BTreeSet::new();
     for list in LISTS {
-        if kind == "Pod" && list.starts_with("default") {
+        if kind == Some(LimitType::Pod) && list.starts_with("default") {
             if is_set(limit.json(), &format!("/{list}")) {
                 let detail = "may not be specified when `type` is 'Pod'";
                 errors.push(FieldError::forbidden(format!("{path}.{list}"), detail));
@@ -129,7 +205,7 @@ fn item(limit: core_v1::LimitRangeItem<'_>, kind: &str, path: &str, errors: &mut
         }
         for (name, _) in entries(limit.json(), &format!("/{list}")) {
             let path = format!("{path}.{list}[{name}]");
-            if matches!(kind, "Pod" | "Container") {
+            if matches!(kind, Some(LimitType::Pod | LimitType::Container)) {
                 resource_names::container(name, &path, errors);
             } else {
                 resource_names::any(name, &path, errors);
@@ -138,7 +214,7 @@ fn item(limit: core_v1::LimitRangeItem<'_>, kind: &str, path: &str, errors: &mut
         }
     }
 
-    if kind == "PersistentVolumeClaim"
+    if kind == Some(LimitType::PersistentVolumeClaim)
         && limit.min().get("storage").is_none()
         && limit.max().get("storage").is_none()
     {
@@ -161,52 +237,33 @@ fn amounts(
 ) {
     let amount = |list: &str| {
         // `item` has refused these already.
-        if limit.type_() == "Pod" && list.starts_with("default") {
+        if LimitType::Pod.is(limit.type_()) && list.starts_with("default") {
             return None;
         }
         Quantity::from_json(limit.json()[list].get(name)?).ok()
     };
 
-    // The list to blame, then the smaller and the larger list, each with its name in the message.
-    let ordered = [
-        ("min", "min", "min value", "max", "max value"),
-        (
-            "defaultRequest",
-            "min",
-            "min value",
-            "defaultRequest",
-            "default request value",
-        ),
-        (
-            "defaultRequest",
-            "defaultRequest",
-            "default request value",
-            "max",
-            "max value",
-        ),
-        (
-            "defaultRequest",
-            "defaultRequest",
-            "default request value",
-            "default",
-            "default limit value",
-        ),
-        ("default", "min", "min value", "default", "default value"),
-        ("default", "default", "default value", "max", "max value"),
-    ];
-    for (field, smaller, smaller_words, larger, larger_words) in ordered {
-        let (Some(small), Some(large)) = (amount(smaller), amount(larger)) else {
+    for Order {
+        blamed,
+        smaller,
+        larger,
+    } in ORDERS
+    {
+        let (Some(small), Some(large)) = (amount(smaller.list), amount(larger.list)) else {
             continue;
         };
         if small.nanos > large.nanos {
-            let detail = format!("{smaller_words} {small} is greater than {larger_words} {large}");
+            let detail = format!(
+                "{} {small} is greater than {} {large}",
+                smaller.words, larger.words
+            );
             // Upstream shows the bound that a default breaks.
-            let shown = [smaller, larger]
+            let shown = [smaller.list, larger.list]
                 .into_iter()
-                .find(|list| field == "default" && *list != field)
-                .unwrap_or(field);
+                .find(|list| blamed == DEFAULT.list && *list != blamed)
+                .unwrap_or(blamed);
             errors.push(FieldError::invalid(
-                format!("{path}.{field}[{name}]"),
+                format!("{path}.{blamed}[{name}]"),
                 &limit.json()[shown][name],
                 &detail,
             ));

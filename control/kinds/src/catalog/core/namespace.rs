@@ -9,17 +9,25 @@ use std::borrow::Cow;
 use kontiki_rules::names;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{self, core_v1};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::catalog::json_fields::keep_field;
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, checks, json_fields, name_cell};
+use crate::keyword::keywords;
 
 /// Namespaces that cannot be deleted.
 pub const PROTECTED: [&str; 3] = ["default", "kube-system", "kube-public"];
 
 /// Label with the name of the namespace, for namespace selectors.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
+
+keywords! {
+    enum NamespacePhase {
+        Active,
+        Terminating,
+    }
+}
 
 static COLUMNS: [Column; 3] = [
     NAME_COLUMN,
@@ -45,20 +53,20 @@ impl Strategy for Namespace {
             .status()
             .create()
             .phase()
-            .set_default_zero("Active");
+            .set_default_zero(NamespacePhase::Active);
     }
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
-        object["status"] = json!({"phase": "Active"});
-        if let Some(spec) = json_fields::object_mut(object, "spec") {
-            let mut finalizers = core_v1::NamespaceSpec::of(spec)
-                .finalizers()
-                .as_slice()
-                .to_vec();
-            if !finalizers.iter().any(|f| f == "kubernetes") {
-                finalizers.push("kubernetes".into());
-            }
-            spec["finalizers"] = Value::Array(finalizers);
+        let mut namespace = core_v1::Namespace::edit(object);
+        namespace
+            .status()
+            .reset()
+            .phase()
+            .set(NamespacePhase::Active);
+
+        let mut spec = namespace.spec().create();
+        if !spec.view().finalizers().contains("kubernetes") {
+            spec.finalizers().push("kubernetes");
         }
     }
 
@@ -84,12 +92,16 @@ impl Strategy for Namespace {
     }
 
     fn prepare_for_delete(&self, object: &mut Value, _ctx: &Context) {
-        if let Some(metadata) = object.get_mut("metadata") {
-            json_fields::remove(metadata, "deletionGracePeriodSeconds");
-        }
-        if let Some(status) = json_fields::object_mut(object, "status") {
-            status["phase"] = "Terminating".into();
-        }
+        let mut namespace = core_v1::Namespace::edit(object);
+        namespace
+            .metadata()
+            .deletion_grace_period_seconds()
+            .remove();
+        namespace
+            .status()
+            .create()
+            .phase()
+            .set(NamespacePhase::Terminating);
     }
 
     fn holds_deletion(&self, object: &Value) -> bool {

@@ -10,14 +10,24 @@ use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{Items, core_v1};
 use serde_json::{Value, json};
 
+use crate::catalog::condition::ConditionStatus;
 use crate::catalog::json_fields::or_none;
 use crate::catalog::{
-    AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, Strategy, Taken, checks,
+    AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, Strategy, Taken, age_cell, checks,
+    field_rules, json_fields, name_cell,
 };
-use crate::catalog::{age_cell, field_rules, json_fields, name_cell};
+use crate::keyword::{Keyword, keywords};
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
-const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
+
+keywords! {
+    /// What a taint does to the pods that do not tolerate it.
+    pub(crate) enum TaintEffect {
+        NoSchedule,
+        PreferNoSchedule,
+        NoExecute,
+    }
+}
 
 pub(super) const CIDR_RULE: &str =
     "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
@@ -43,26 +53,17 @@ pub(crate) struct Node;
 
 impl Strategy for Node {
     fn default(&self, object: &mut Value) {
-        // Clients that do not know the list only set the first block.
-        let spec = core_v1::Node::of(object).spec();
-        match (spec.pod_cidr(), spec.pod_cidrs().first()) {
-            ("", Some(first)) => object["spec"]["podCIDR"] = first.into(),
-            ("", None) => {}
-            (block, first) if first != Some(block) => object["spec"]["podCIDRs"] = json!([block]),
-            _ => {}
-        }
+        let mut node = core_v1::Node::edit(object);
+        pair_blocks(node.spec());
 
-        let Some(status) = object.get_mut("status").filter(|status| status.is_object()) else {
-            return;
-        };
-        if core_v1::NodeStatus::of(status).allocatable().is_empty()
-            && let Some(capacity) = status.get("capacity").cloned()
-        {
-            status["allocatable"] = capacity;
+        let mut status = node.status();
+        let given = status.view();
+        if given.allocatable().is_empty() && given.capacity().is_present() {
+            let capacity = given.capacity().json().clone();
+            status.allocatable().set_json(capacity);
         }
-        for list in ["capacity", "allocatable"] {
-            quantity::canonicalise_list(status.get_mut(list));
-        }
+        quantity::canonicalise_list(status.capacity().json_mut());
+        quantity::canonicalise_list(status.allocatable().json_mut());
     }
 
     /// Agents register their node together with its status.
@@ -183,11 +184,10 @@ impl Strategy for Node {
             return Ok(());
         };
 
-        if !core_v1::Node::of(object).spec().is_present() {
-            object["spec"] = json!({});
-        }
-        json_fields::set(object, "/spec", "podCIDRs", json!(free));
-        json_fields::set(object, "/spec", "podCIDR", json!(free[0]));
+        let mut node = core_v1::Node::edit(object);
+        let mut spec = node.spec().create();
+        spec.pod_cidrs().set_json(json!(free));
+        spec.pod_cidr().set_json(json!(free[0]));
         Ok(())
     }
 
@@ -221,6 +221,23 @@ impl Strategy for Node {
     }
 }
 
+/// Clients that do not know the list only set the first block.
+fn pair_blocks(mut spec: core_v1::NodeSpecSetter<'_>) {
+    let given = spec.view();
+    match (given.pod_cidr(), given.pod_cidrs().first()) {
+        ("", Some(first)) => {
+            let first = first.to_owned();
+            spec.pod_cidr().set(first);
+        }
+        ("", None) => {}
+        (block, first) if first != Some(block) => {
+            let block = block.to_owned();
+            spec.pod_cidrs().set_items([block]);
+        }
+        _ => {}
+    }
+}
+
 fn taints(taints: Items<'_, core_v1::Taint<'_>>, errors: &mut Vec<FieldError>) {
     let mut seen = HashSet::new();
     for (index, taint) in taints.iter().enumerate() {
@@ -244,11 +261,11 @@ fn taints(taints: Items<'_, core_v1::Taint<'_>>, errors: &mut Vec<FieldError>) {
 
         if effect.is_empty() {
             errors.push(FieldError::required(format!("{path}.effect"), ""));
-        } else if !EFFECTS.contains(&effect) {
+        } else if TaintEffect::parse(effect).is_none() {
             errors.push(FieldError::not_supported(
                 format!("{path}.effect"),
                 effect,
-                &EFFECTS,
+                TaintEffect::NAMES,
             ));
         }
         if !seen.insert((key, effect)) {
@@ -302,7 +319,7 @@ fn status(node: core_v1::Node<'_>) -> String {
         .conditions()
         .iter()
         .find(|condition| condition.type_() == "Ready");
-    let state = match ready.map(|condition| condition.status() == "True") {
+    let state = match ready.map(|condition| ConditionStatus::True.is(condition.status())) {
         Some(true) => "Ready",
         Some(false) => "NotReady",
         None => "Unknown",

@@ -12,10 +12,20 @@ use serde_json::{Value, json};
 use crate::catalog::core::persistent_volume_claim::{CLASS_ANNOTATION, or_unset};
 use crate::catalog::core::pod;
 use crate::catalog::field_rules::{no_backsteps, required, unsupported};
-use crate::catalog::json_fields::{entries, items_mut, object_mut, remove, same};
+use crate::catalog::json_fields::{entries, object_mut, remove, same};
 use crate::catalog::{
     AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, name_cell,
 };
+use crate::keyword::{Keyword, keywords};
+
+keywords! {
+    /// What happens to a volume whose claim is gone.
+    enum ReclaimPolicy {
+        Delete,
+        Recycle,
+        Retain,
+    }
+}
 
 /// Access modes and how tables abbreviate them.
 const ACCESS_MODES: [(&str, &str); 4] = [
@@ -98,7 +108,7 @@ impl Strategy for PersistentVolume {
 
         let mut spec = volume.spec().create();
         spec.persistent_volume_reclaim_policy()
-            .set_default_zero("Retain");
+            .set_default_zero(ReclaimPolicy::Retain);
         spec.volume_mode().set_default("Filesystem");
         quantity::canonicalise_list(spec.capacity().json_mut());
         spec.host_path().type_().set_default("");
@@ -137,12 +147,17 @@ impl Strategy for PersistentVolume {
     }
 
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
-        object["status"] = json!({"phase": "Pending", "lastPhaseTransitionTime": ctx.now});
+        let mut volume = core_v1::PersistentVolume::edit(object);
+        let mut status = volume.status().reset();
+        status.phase().set("Pending");
+        status.last_phase_transition_time().set(&ctx.now);
     }
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, ctx: &Context) {
         let old = core_v1::PersistentVolume::of(old);
-        new["spec"] = old.spec().json().clone();
+        core_v1::PersistentVolume::edit(new)
+            .spec()
+            .set_json(old.spec().json().clone());
         self.default(new);
         let (before, Some(now)) = (old.status(), object_mut(new, "status")) else {
             return;
@@ -174,10 +189,9 @@ impl Strategy for PersistentVolume {
         capacity(spec, &mut errors);
 
         let policy = spec.persistent_volume_reclaim_policy();
-        let policies = ["Delete", "Recycle", "Retain"];
         checks::one_of(
             policy,
-            &policies,
+            ReclaimPolicy::NAMES,
             "spec.persistentVolumeReclaimPolicy",
             &mut errors,
         );
@@ -235,10 +249,11 @@ impl Strategy for PersistentVolume {
         let mut changed = source(new);
         let kept = source(old);
         // Drivers that learn to expand volumes need a secret for volumes that exist.
-        if !old.csi().controller_expand_secret_ref().is_present()
-            && let Some(csi) = changed.get_mut("csi")
-        {
-            remove(csi, "controllerExpandSecretRef");
+        if !old.csi().controller_expand_secret_ref().is_present() {
+            core_v1::PersistentVolumeSpec::edit(&mut changed)
+                .csi()
+                .controller_expand_secret_ref()
+                .remove();
         }
         if !same(&changed, &kept) {
             let detail = format!(
@@ -278,7 +293,7 @@ impl Strategy for PersistentVolume {
     fn warnings(&self, object: &Value) -> Vec<String> {
         let volume = core_v1::PersistentVolume::of(object);
         let mut warnings = Vec::new();
-        if volume.spec().persistent_volume_reclaim_policy() == "Recycle" {
+        if ReclaimPolicy::Recycle.is(volume.spec().persistent_volume_reclaim_policy()) {
             let detail = "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic \
                           provisioning.";
             warnings.push(format!("spec.persistentVolumeReclaimPolicy: {detail}"));
@@ -355,18 +370,15 @@ fn may_switch(new: &Value, old: &Value) -> bool {
 /// The `old` node affinity, with the successors of beta labels wherever `new` has them.
 fn with_renamed_labels(old: &Value, new: core_v1::VolumeNodeAffinity<'_>) -> Value {
     let mut renamed = old.clone();
-    let Some(required) = renamed.get_mut("required") else {
-        return renamed;
-    };
-    for (term, new) in
-        items_mut(required, "nodeSelectorTerms").zip(new.required().node_selector_terms())
-    {
-        for (requirement, new) in items_mut(term, "matchExpressions").zip(new.match_expressions()) {
-            if RENAMED_LABELS.contains(&(
-                core_v1::NodeSelectorRequirement::of(requirement).key(),
-                new.key(),
-            )) {
-                requirement["key"] = new.key().into();
+    let mut affinity = core_v1::VolumeNodeAffinity::edit(&mut renamed);
+    let mut required = affinity.required();
+    let new_terms = new.required().node_selector_terms();
+
+    for (mut term, new) in required.node_selector_terms().iter_mut().zip(new_terms) {
+        let mut requirements = term.match_expressions();
+        for (mut requirement, new) in requirements.iter_mut().zip(new.match_expressions()) {
+            if RENAMED_LABELS.contains(&(requirement.view().key(), new.key())) {
+                requirement.key().set(new.key());
             }
         }
     }
@@ -466,7 +478,7 @@ fn source(volume: core_v1::PersistentVolume<'_>, errors: &mut Vec<FieldError>) {
         ));
     }
     let is_root = Path::new(spec.host_path().path()) == Path::new("/");
-    if is_root && spec.persistent_volume_reclaim_policy() == "Recycle" {
+    if is_root && ReclaimPolicy::Recycle.is(spec.persistent_volume_reclaim_policy()) {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
         errors.push(FieldError::forbidden(
             "spec.persistentVolumeReclaimPolicy",

@@ -10,13 +10,22 @@ use crate::catalog::core::persistent_volume::{
     access_modes, access_modes_cell, class_name, quantity_cell, volume_mode,
 };
 use crate::catalog::core::pod;
-use crate::catalog::json_fields::{keep_field, remove, same, set};
+use crate::catalog::json_fields::{keep_field, same, set};
 use crate::catalog::pod_resources::amounts;
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, checks};
 use crate::catalog::{age_cell, label_selector, name_cell};
+use crate::keyword::{Keyword, keywords};
 
 /// Names the storage class in manifests from before `spec.storageClassName`.
 pub(super) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+
+keywords! {
+    pub(crate) enum ClaimPhase {
+        Pending,
+        Bound,
+        Lost,
+    }
+}
 
 static COLUMNS: [Column; 9] = [
     NAME_COLUMN,
@@ -45,7 +54,11 @@ pub(crate) struct PersistentVolumeClaim;
 /// Defaults of claims, including those in templates.
 pub(crate) fn default(mut claim: core_v1::PersistentVolumeClaimSetter<'_>) {
     default_spec(claim.spec().create());
-    claim.status().create().phase().set_default_zero("Pending");
+    claim
+        .status()
+        .create()
+        .phase()
+        .set_default_zero(ClaimPhase::Pending);
 }
 
 pub(crate) fn default_spec(mut spec: core_v1::PersistentVolumeClaimSpecSetter<'_>) {
@@ -60,17 +73,15 @@ impl Strategy for PersistentVolumeClaim {
     }
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
-        object["status"] = json!({"phase": "Pending"});
-        if let Some(spec) = object.get_mut("spec") {
-            data_source(spec, None);
-        }
+        let mut claim = core_v1::PersistentVolumeClaim::edit(object);
+        claim.status().reset().phase().set(ClaimPhase::Pending);
+        data_source(claim.spec(), None);
     }
 
     fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "status");
-        if let Some(spec) = new.get_mut("spec") {
-            data_source(spec, Some(core_v1::PersistentVolumeClaim::of(old).spec()));
-        }
+        let old = core_v1::PersistentVolumeClaim::of(old).spec();
+        data_source(core_v1::PersistentVolumeClaim::edit(new).spec(), Some(old));
     }
 
     fn has_generation(&self) -> bool {
@@ -362,8 +373,11 @@ pub(super) fn fractional_sizes(
 
 /// `dataSource` and `dataSourceRef` mean the same, so both are set. Old API versions ignored data
 /// sources of other kinds than claims and snapshots in the first one, and so does a new claim.
-fn data_source(spec: &mut Value, old: Option<core_v1::PersistentVolumeClaimSpec<'_>>) {
-    let given = core_v1::PersistentVolumeClaimSpec::of(spec);
+fn data_source(
+    mut spec: core_v1::PersistentVolumeClaimSpecSetter<'_>,
+    old: Option<core_v1::PersistentVolumeClaimSpec<'_>>,
+) {
+    let given = spec.view();
     let in_use =
         old.is_some_and(|old| old.data_source().is_set() || old.data_source_ref().is_set());
     if !in_use && !given.data_source_ref().is_set() {
@@ -373,18 +387,22 @@ fn data_source(spec: &mut Value, old: Option<core_v1::PersistentVolumeClaimSpec<
         ];
         let source = given.data_source();
         if !known.contains(&(source.api_group().unwrap_or_default(), source.kind())) {
-            remove(spec, "dataSource");
+            spec.data_source().remove();
         }
     }
 
-    let kept = core_v1::PersistentVolumeClaimSpec::of(spec);
+    let kept = spec.view();
     match (
         kept.data_source().present(),
         kept.data_source_ref().present(),
     ) {
-        (Some(source), None) => spec["dataSourceRef"] = source.json().clone(),
+        (Some(source), None) => {
+            let source = source.json().clone();
+            spec.data_source_ref().set_json(source);
+        }
         (None, Some(reference)) if reference.namespace().is_none_or(str::is_empty) => {
-            spec["dataSource"] = reference.json().clone()
+            let reference = reference.json().clone();
+            spec.data_source().set_json(reference);
         }
         _ => {}
     }
@@ -414,7 +432,7 @@ fn with_allowed_changes(
         keep_field(&mut allowed, new_spec.json(), "storageClassName");
     }
 
-    if old.status().phase() == "Bound" {
+    if ClaimPhase::Bound.is(old.status().phase()) {
         keep_field(&mut allowed, new_spec.json(), "volumeAttributesClassName");
         if let Some(size) = new_spec.resources().requests().get("storage") {
             set(&mut allowed, "/resources/requests", "storage", size.clone());

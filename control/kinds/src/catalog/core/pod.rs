@@ -7,11 +7,14 @@ use std::borrow::Cow;
 
 use kontiki_schema::json;
 use kontiki_schema::status::FieldError;
-use kontiki_schema::typed::core_v1;
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
 
+use self::types::{PodConditionReason, PodConditionType, PodPhase};
+use crate::catalog::condition::ConditionStatus;
 use crate::catalog::json_fields::keep_field;
-use crate::catalog::{Column, Context, Strategy, json_fields};
+use crate::catalog::{Column, Context, Strategy, Target, json_fields};
+use crate::keyword::Keyword;
 
 pub(crate) mod annotations;
 mod apparmor;
@@ -24,6 +27,7 @@ mod own_resources;
 pub(crate) mod qos;
 mod resize;
 mod table;
+pub(crate) mod types;
 mod unserved;
 pub(crate) mod validate;
 pub(crate) mod warnings;
@@ -78,36 +82,29 @@ impl Strategy for Pod {
         defaults::pod_spec(&mut spec);
         defaults::pod_only(&mut spec);
 
-        if let Some(status) = json_fields::object_mut(object, "status") {
-            // Clients set either field. `podIP` wins, because old ones do not know the list.
-            let given = core_v1::PodStatus::of(status);
-            let first = given.pod_ips().first().map(|first| first.ip());
-            match (given.pod_ip(), first) {
-                ("", Some(first)) => status["podIP"] = first.into(),
-                ("", None) => {}
-                (address, first) if first != Some(address) => {
-                    status["podIPs"] = json!([{"ip": address}])
-                }
-                _ => {}
-            }
-        }
+        pair_addresses(pod.status().create());
     }
 
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
-        own_resources::complete(&mut object["spec"]);
-
-        let spec = core_v1::Pod::of(object).spec();
-        let mut status = json!({"phase": "Pending", "qosClass": qos::class(spec)});
-        if !spec.scheduling_gates().is_empty() {
-            status["conditions"] = json!([{
-                "type": "PodScheduled",
-                "lastTransitionTime": ctx.now,
-                "status": "False",
-                "reason": "SchedulingGated",
-                "message": "Scheduling is blocked due to non-empty scheduling gates",
-            }]);
+        let mut pod = core_v1::Pod::edit(object);
+        if let Some(spec) = pod.spec().json_mut() {
+            own_resources::complete(spec);
         }
-        object["status"] = status;
+
+        let class = qos::class(pod.view().spec());
+        let is_gated = !pod.view().spec().scheduling_gates().is_empty();
+        let mut status = pod.status().reset();
+        status.phase().set(PodPhase::Pending);
+        status.qos_class().set(class.name());
+        if is_gated {
+            status.conditions().push(json!({
+                "type": PodConditionType::PodScheduled.name(),
+                "lastTransitionTime": ctx.now,
+                "status": ConditionStatus::False.name(),
+                "reason": PodConditionReason::SchedulingGated.name(),
+                "message": "Scheduling is blocked due to non-empty scheduling gates",
+            }));
+        }
 
         label_keys::resolve(object);
     }
@@ -115,12 +112,10 @@ impl Strategy for Pod {
     fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "status");
         // Older clients do not know the field.
-        if !core_v1::Pod::of(new).spec().resources().is_present() {
-            keep_field(
-                &mut new["spec"],
-                core_v1::Pod::of(old).spec().json(),
-                "resources",
-            );
+        if !core_v1::Pod::of(new).spec().resources().is_present()
+            && let Some(spec) = core_v1::Pod::edit(new).spec().json_mut()
+        {
+            keep_field(spec, core_v1::Pod::of(old).spec().json(), "resources");
         }
     }
 
@@ -138,7 +133,7 @@ impl Strategy for Pod {
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "spec");
         let old = core_v1::Pod::of(old);
-        if let Some(metadata) = new.get_mut("metadata") {
+        if let Some(metadata) = typed::edit_metadata(new).json_mut() {
             for field in [
                 "ownerReferences",
                 "deletionTimestamp",
@@ -170,16 +165,16 @@ impl Strategy for Pod {
         let sent = core_v1::Pod::of(&sent);
 
         // Records who has changed what.
-        keep_field(
-            &mut new["metadata"],
-            sent.metadata().json(),
-            "managedFields",
-        );
-        match subresource {
-            "ephemeralcontainers" => {
-                keep_field(&mut new["spec"], sent.spec().json(), "ephemeralContainers")
+        let mut pod = core_v1::Pod::edit(new);
+        if let Some(metadata) = pod.metadata().json_mut() {
+            keep_field(metadata, sent.metadata().json(), "managedFields");
+        }
+
+        match (Target::of_subresource(subresource), pod.spec().json_mut()) {
+            (Some(Target::EphemeralContainers), Some(spec)) => {
+                keep_field(spec, sent.spec().json(), "ephemeralContainers");
             }
-            "resize" => resize::replace(&mut new["spec"], sent.spec()),
+            (Some(Target::Resize), Some(spec)) => resize::replace(spec, sent.spec()),
             _ => {}
         }
     }
@@ -223,9 +218,9 @@ impl Strategy for Pod {
     ) -> Vec<FieldError> {
         let new = core_v1::Pod::of(new);
         let old = core_v1::Pod::of(old);
-        match subresource {
-            "ephemeralcontainers" => ephemeral::validate_change(new, old),
-            "resize" => resize::validate_change(new, old),
+        match Target::of_subresource(subresource) {
+            Some(Target::EphemeralContainers) => ephemeral::validate_change(new, old),
+            Some(Target::Resize) => resize::validate_change(new, old),
             _ => {
                 let mut errors = validate::pod_status(new.status());
                 errors.extend(annotations::changes(new, old));
@@ -258,7 +253,7 @@ impl Strategy for Pod {
     fn grace_period_s(&self, object: &Value, requested: Option<i64>) -> i64 {
         let pod = core_v1::Pod::of(object);
         // No agent has anything to stop for these.
-        let finished = matches!(pod.status().phase(), "Succeeded" | "Failed");
+        let finished = PodPhase::of(pod).is_some_and(PodPhase::is_terminal);
         if finished || pod.spec().node_name().is_empty() {
             return 0;
         }
@@ -281,9 +276,11 @@ impl Strategy for Pod {
     }
 
     fn row_conditions(&self, object: &Value) -> Vec<Value> {
-        let (reason, message) = match core_v1::Pod::of(object).status().phase() {
-            "Succeeded" => ("Succeeded", "The pod has completed successfully."),
-            "Failed" => ("Failed", "The pod failed."),
+        let (reason, message) = match PodPhase::of(core_v1::Pod::of(object)) {
+            Some(phase @ PodPhase::Succeeded) => {
+                (phase.name(), "The pod has completed successfully.")
+            }
+            Some(phase @ PodPhase::Failed) => (phase.name(), "The pod failed."),
             _ => return Vec::new(),
         };
         vec![json!({"type": "Completed", "status": "True", "reason": reason, "message": message})]
@@ -311,6 +308,26 @@ impl Strategy for Pod {
                 status.nominated_node_name().into(),
             ),
         ]
+    }
+}
+
+/// Clients set either field. `podIP` wins, because old ones do not know the list.
+fn pair_addresses(mut status: core_v1::PodStatusSetter<'_>) {
+    let given = status.view();
+    match (
+        given.pod_ip(),
+        given.pod_ips().first().map(|first| first.ip()),
+    ) {
+        ("", Some(first)) => {
+            let first = first.to_owned();
+            status.pod_ip().set(first);
+        }
+        ("", None) => {}
+        (address, first) if first != Some(address) => {
+            let only = json!({"ip": address});
+            status.pod_ips().set_items([only]);
+        }
+        _ => {}
     }
 }
 

@@ -2,12 +2,13 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
-use kontiki_schema::typed::{self, core_v1};
+use kontiki_schema::typed::{self, apps_v1, core_v1};
 use serde_json::Value;
 
 use crate::catalog::core::pod;
-use crate::catalog::json_fields::object_mut;
+use crate::catalog::core::pod::types::RestartPolicy;
 use crate::catalog::{Column, field_rules};
+use crate::keyword::Keyword;
 
 pub(crate) const CONTAINERS_COLUMN: Column =
     Column::wide("Containers", "Names of each container in the template.");
@@ -22,15 +23,15 @@ pub(crate) fn default(template: core_v1::PodTemplateSpecSetter<'_>) {
 
 /// Copies the labels of the template to an object without labels.
 pub(crate) fn default_labels(object: &mut Value) {
-    let labels = object
-        .pointer("/spec/template/metadata/labels")
-        .cloned()
-        .unwrap_or(Value::Null);
-    if labels.is_object()
-        && typed::metadata(object).labels().is_empty()
-        && let Some(metadata) = object_mut(object, "metadata")
-    {
-        metadata["labels"] = labels;
+    // All workloads have their template in the same place.
+    let template = apps_v1::ReplicaSet::of(object).spec().template();
+    let labels = template.metadata().labels().json();
+    if labels.is_object() && typed::metadata(object).labels().is_empty() {
+        let labels = labels.clone();
+        typed::edit_metadata(object)
+            .create()
+            .labels()
+            .set_json(labels);
     }
 }
 
@@ -74,11 +75,11 @@ pub(crate) fn runs_forever(
     errors: &mut Vec<FieldError>,
 ) {
     let policy = template.spec().restart_policy();
-    if policy != "Always" {
+    if !RestartPolicy::Always.is(policy) {
         errors.push(FieldError::not_supported(
             "spec.template.spec.restartPolicy",
             policy,
-            &["Always"],
+            &[RestartPolicy::Always.name()],
         ));
     }
     if template.spec().active_deadline_seconds().is_some() {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{autoscaling_v1, core_v1};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::catalog::apps::replica_set::ReplicaSet;
 use crate::catalog::core::pod_template;
@@ -52,7 +52,8 @@ impl Strategy for ReplicationController {
     }
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
-        object["status"] = json!({"replicas": 0});
+        let mut controller = core_v1::ReplicationController::edit(object);
+        controller.status().reset().replicas().set(0);
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
@@ -156,8 +157,8 @@ impl Strategy for ReplicationController {
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
+    use serde_json::json;
 
-    use super::*;
     use crate::catalog::kind;
     use crate::catalog::testing::{created, created_value, invalid, row, yaml};
 

@@ -10,7 +10,9 @@ use serde_json::Value;
 use crate::catalog::core::persistent_volume::quantity_cell;
 use crate::catalog::core::resource_names;
 use crate::catalog::json_fields::text;
+use crate::catalog::label_selector::SelectorOperator;
 use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, Strategy, age_cell, name_cell};
+use crate::keyword::{Keyword, keywords};
 
 static COLUMNS: [Column; 4] = [
     NAME_COLUMN,
@@ -19,15 +21,18 @@ static COLUMNS: [Column; 4] = [
     AGE_COLUMN,
 ];
 
-const SCOPES: [&str; 7] = [
-    "Terminating",
-    "NotTerminating",
-    "BestEffort",
-    "NotBestEffort",
-    "PriorityClass",
-    "VolumeAttributesClass",
-    "CrossNamespacePodAffinity",
-];
+keywords! {
+    /// Which pods or claims a quota counts.
+    pub(crate) enum QuotaScope {
+        Terminating,
+        NotTerminating,
+        BestEffort,
+        NotBestEffort,
+        PriorityClass,
+        VolumeAttributesClass,
+        CrossNamespacePodAffinity,
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct ResourceQuota;
@@ -68,7 +73,7 @@ impl Strategy for ResourceQuota {
         checked.clear();
         for requirement in selected {
             let scope = requirement.scope_name();
-            if !SCOPES.contains(&scope) {
+            if QuotaScope::parse(scope).is_none() {
                 errors.push(FieldError::invalid(
                     format!("{path}.scopeName"),
                     &scope.into(),
@@ -189,10 +194,10 @@ fn scope_errors(
     shown: &Value,
     errors: &mut Vec<FieldError>,
 ) {
-    if !SCOPES.contains(&scope) {
+    let Some(scope) = QuotaScope::parse(scope) else {
         errors.push(FieldError::invalid(path, shown, "unsupported scope"));
         return;
-    }
+    };
 
     let pods = [
         "cpu",
@@ -203,8 +208,10 @@ fn scope_errors(
         "requests.memory",
     ];
     let applies = |name: &str| match scope {
-        "BestEffort" => name == "pods",
-        "VolumeAttributesClass" => matches!(name, "persistentvolumeclaims" | "requests.storage"),
+        QuotaScope::BestEffort => name == "pods",
+        QuotaScope::VolumeAttributesClass => {
+            matches!(name, "persistentvolumeclaims" | "requests.storage")
+        }
         _ => name == "pods" || pods.contains(&name),
     };
     for _ in spec
@@ -228,9 +235,14 @@ fn scope_operator(
 ) {
     let operator = requirement.operator();
     let values = requirement.values();
-    if SCOPES.contains(&scope)
-        && !matches!(scope, "PriorityClass" | "VolumeAttributesClass")
-        && operator != "Exists"
+    let has_values = |scope| {
+        matches!(
+            scope,
+            QuotaScope::PriorityClass | QuotaScope::VolumeAttributesClass
+        )
+    };
+    if QuotaScope::parse(scope).is_some_and(|scope| !has_values(scope))
+        && !SelectorOperator::Exists.is(operator)
     {
         let detail = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, \
                       ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or \
@@ -242,13 +254,13 @@ fn scope_operator(
         ));
     }
 
-    match operator {
-        "In" | "NotIn" if values.is_empty() => {
+    match SelectorOperator::parse(operator) {
+        Some(SelectorOperator::In | SelectorOperator::NotIn) if values.is_empty() => {
             let detail =
                 "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
             errors.push(FieldError::required(format!("{path}.values"), detail));
         }
-        "Exists" | "DoesNotExist" if !values.is_empty() => {
+        Some(SelectorOperator::Exists | SelectorOperator::DoesNotExist) if !values.is_empty() => {
             let detail =
                 "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
             errors.push(FieldError::invalid(
@@ -257,12 +269,12 @@ fn scope_operator(
                 detail,
             ));
         }
-        "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-        other => {
+        Some(_) => {}
+        None => {
             let detail = "not a valid selector operator";
             errors.push(FieldError::invalid(
                 format!("{path}.operator"),
-                &other.into(),
+                &operator.into(),
                 detail,
             ));
         }
@@ -271,10 +283,10 @@ fn scope_operator(
 
 fn conflicts(scopes: &[&str], path: &str, shown: &Value, errors: &mut Vec<FieldError>) {
     for pair in [
-        ["BestEffort", "NotBestEffort"],
-        ["Terminating", "NotTerminating"],
+        [QuotaScope::BestEffort, QuotaScope::NotBestEffort],
+        [QuotaScope::Terminating, QuotaScope::NotTerminating],
     ] {
-        if pair.iter().all(|scope| scopes.contains(scope)) {
+        if pair.iter().all(|scope| scopes.contains(&scope.name())) {
             errors.push(FieldError::invalid(path, shown, "conflicting scopes"));
         }
     }

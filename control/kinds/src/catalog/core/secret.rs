@@ -12,8 +12,21 @@ use crate::catalog::core::config_map::{CONFIG_SIZE_MAX, immutable_errors, key_er
 use crate::catalog::{
     AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, json_fields, name_cell,
 };
+use crate::keyword::{Keyword, keywords};
 
 const ACCOUNT_ANNOTATION: &str = "kubernetes.io/service-account.name";
+
+keywords! {
+    /// The types that prescribe what a Secret holds. Any other is valid too.
+    enum SecretType {
+        BasicAuth = "kubernetes.io/basic-auth",
+        DockerCfg = "kubernetes.io/dockercfg",
+        DockerConfigJson = "kubernetes.io/dockerconfigjson",
+        ServiceAccountToken = "kubernetes.io/service-account-token",
+        SshAuth = "kubernetes.io/ssh-auth",
+        Tls = "kubernetes.io/tls",
+    }
+}
 
 static COLUMNS: [Column; 4] = [
     NAME_COLUMN,
@@ -107,7 +120,7 @@ impl Strategy for Secret {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let secret = core_v1::Secret::of(object);
-        if secret.type_() != "kubernetes.io/tls" {
+        if !SecretType::Tls.is(secret.type_()) {
             return Vec::new();
         }
         let warning = key_pair_error(secret).map(|why| format!("tls: {why}"));
@@ -179,9 +192,9 @@ fn key_pair_error(secret: core_v1::Secret<'_>) -> Option<&'static str> {
 
 /// Logins to image registries are JSON.
 fn registry_logins(secret: core_v1::Secret<'_>, errors: &mut Vec<FieldError>) {
-    let key = match secret.type_() {
-        "kubernetes.io/dockercfg" => ".dockercfg",
-        "kubernetes.io/dockerconfigjson" => ".dockerconfigjson",
+    let key = match SecretType::parse(secret.type_()) {
+        Some(SecretType::DockerCfg) => ".dockercfg",
+        Some(SecretType::DockerConfigJson) => ".dockerconfigjson",
         _ => return,
     };
     let Some(Ok(login)) = secret.data().get(key).map(|login| STANDARD.decode(login)) else {
@@ -202,16 +215,16 @@ fn registry_logins(secret: core_v1::Secret<'_>, errors: &mut Vec<FieldError>) {
 fn required_keys(secret: core_v1::Secret<'_>, errors: &mut Vec<FieldError>) {
     let has = |key: &str| secret.data().get(key).is_some();
     let missing = |key: &str| FieldError::required(format!("data[{key}]"), "");
-    let all_of: &[&str] = match secret.type_() {
-        "kubernetes.io/dockercfg" => &[".dockercfg"],
-        "kubernetes.io/dockerconfigjson" => &[".dockerconfigjson"],
-        "kubernetes.io/ssh-auth" => &["ssh-privatekey"],
-        "kubernetes.io/tls" => &["tls.crt", "tls.key"],
+    let all_of: &[&str] = match SecretType::parse(secret.type_()) {
+        Some(SecretType::DockerCfg) => &[".dockercfg"],
+        Some(SecretType::DockerConfigJson) => &[".dockerconfigjson"],
+        Some(SecretType::SshAuth) => &["ssh-privatekey"],
+        Some(SecretType::Tls) => &["tls.crt", "tls.key"],
         // One of the two is enough.
-        "kubernetes.io/basic-auth" if !has("username") && !has("password") => {
+        Some(SecretType::BasicAuth) if !has("username") && !has("password") => {
             &["username", "password"]
         }
-        "kubernetes.io/service-account-token" => {
+        Some(SecretType::ServiceAccountToken) => {
             let account = secret.metadata().annotations().get(ACCOUNT_ANNOTATION);
             if account.is_none_or(str::is_empty) {
                 errors.push(FieldError::required(

@@ -5,19 +5,23 @@ use std::borrow::Cow;
 use kontiki_rules::names;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::core_v1;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::catalog::json_fields::{keep_field, or_none};
 use crate::catalog::service_ranges::ClusterIps;
 use crate::catalog::{AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, Strategy, Taken};
 use crate::catalog::{age_cell, checks, json_fields, name_cell};
+use crate::keyword::Keyword;
 
 mod allocate;
-mod types;
+pub(crate) mod types;
 mod validate;
 
 pub(crate) use allocate::{allocate, external_ips};
-use types::{ServiceType, is_external_name, is_headless, is_load_balancer};
+use types::{
+    FamilyPolicy, ServiceType, SessionAffinity, TrafficPolicy, is_external_name, is_headless,
+    is_load_balancer,
+};
 
 /// Three hours, upstream's default.
 const AFFINITY_S: i64 = 10_800;
@@ -51,11 +55,12 @@ impl Strategy for Service {
     fn default(&self, object: &mut Value) {
         let mut service = core_v1::Service::edit(object);
         let mut spec = service.spec().create();
-        spec.type_().set_default_zero("ClusterIP");
-        spec.session_affinity().set_default_zero("None");
+        spec.type_().set_default_zero(ServiceType::ClusterIp);
+        spec.session_affinity()
+            .set_default_zero(SessionAffinity::None);
 
-        match spec.view().session_affinity() {
-            "ClientIP" => {
+        match SessionAffinity::parse(spec.view().session_affinity()) {
+            Some(SessionAffinity::ClientIp) => {
                 let mut config = spec.session_affinity_config().create();
                 config
                     .client_ip()
@@ -63,8 +68,8 @@ impl Strategy for Service {
                     .timeout_seconds()
                     .set_default(AFFINITY_S);
             }
-            "None" => spec.session_affinity_config().remove(),
-            _ => {}
+            Some(SessionAffinity::None) => spec.session_affinity_config().remove(),
+            None => {}
         }
 
         for mut port in spec.ports().iter_mut() {
@@ -76,10 +81,12 @@ impl Strategy for Service {
         if is_external_name(spec.view()) {
             spec.internal_traffic_policy().remove();
         } else {
-            spec.internal_traffic_policy().set_default("Cluster");
+            spec.internal_traffic_policy()
+                .set_default(TrafficPolicy::Cluster);
         }
         if is_external(spec.view()) {
-            spec.external_traffic_policy().set_default_zero("Cluster");
+            spec.external_traffic_policy()
+                .set_default_zero(TrafficPolicy::Cluster);
         }
         if is_load_balancer(spec.view()) {
             spec.allocate_load_balancer_node_ports().set_default(true);
@@ -103,9 +110,9 @@ impl Strategy for Service {
             "IPv4"
         };
         let policy = if is_only_a_name(given) {
-            "RequireDualStack"
+            FamilyPolicy::RequireDual
         } else {
-            "SingleStack"
+            FamilyPolicy::Single
         };
 
         spec.ip_family_policy().set_default(policy);
@@ -115,14 +122,18 @@ impl Strategy for Service {
     }
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
-        object["status"] = json!({"loadBalancer": {}});
+        core_v1::Service::edit(object)
+            .status()
+            .reset()
+            .load_balancer()
+            .create();
     }
 
     fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "status");
         // Type and protocol determine what is kept, so they need their defaults first.
         self.default(new);
-        if let Some(spec) = new.get_mut("spec") {
+        if let Some(spec) = core_v1::Service::edit(new).spec().json_mut() {
             allocate::keep_allocated(spec, core_v1::Service::of(old).spec());
         }
     }

@@ -6,11 +6,15 @@ use kontiki_schema::typed::apiextensions_v1::{
 };
 use serde_json::{Value, json};
 
+use crate::catalog::condition::ConditionStatus;
+use crate::keyword::Keyword;
+
 const APPROVED: &str = "KubernetesAPIApprovalPolicyConformant";
 
 /// Whether a condition has the status `True`.
 pub fn is_true(definition: &Value, condition: &str) -> bool {
-    find(definition, condition).is_some_and(|found| Condition::of(found).status() == "True")
+    find(definition, condition)
+        .is_some_and(|found| ConditionStatus::True.is(Condition::of(found).status()))
 }
 
 /// A condition by its type.
@@ -42,11 +46,12 @@ pub fn set(
         "lastTransitionTime": since, "message": message, "reason": reason, "status": status, "type": condition,
     });
 
-    let conditions = &mut definition["status"]["conditions"];
-    if !conditions.is_array() {
-        *conditions = json!([]);
-    }
-    let conditions = conditions.as_array_mut().expect("just made a list");
+    let mut definition = CustomResourceDefinition::edit(definition);
+    let mut status = definition.status().create();
+    let mut conditions = status.conditions();
+    let Some(conditions) = conditions.create_items() else {
+        return;
+    };
     match conditions
         .iter_mut()
         .find(|found| Condition::of(found).type_() == condition)

@@ -5,12 +5,28 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_encodings::invalid::Invalid;
 use kontiki_schema::status::FieldError;
-use kontiki_schema::typed::{apiextensions_v1, meta_v1};
+use kontiki_schema::typed::{self, TypeMeta, apiextensions_v1};
 use kontiki_tls::Roots;
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{meta, set_meta, text};
+use crate::catalog::json_fields::{meta, set_meta};
 use crate::catalog::metadata;
+use crate::keyword::{Keyword, keywords};
+
+keywords! {
+    /// The versions of `ConversionReview` that this server speaks.
+    #[derive(Debug)]
+    enum ReviewVersion {
+        V1 = "v1",
+        V1Beta1 = "v1beta1",
+    }
+
+    enum ConversionStrategy {
+        /// Only `apiVersion` changes.
+        None,
+        Webhook,
+    }
+}
 
 /// Why a webhook's answer is no successful review.
 #[derive(Debug, thiserror::Error)]
@@ -39,8 +55,8 @@ enum ReviewError {
 pub struct ConversionWebhook {
     /// URL or Service, and the CA of its certificate.
     pub client_config: Value,
-    /// `v1` or `v1beta1`, which the definition prefers.
-    review_version: &'static str,
+    /// The one that the definition prefers.
+    review_version: ReviewVersion,
 }
 
 impl ConversionWebhook {
@@ -48,20 +64,17 @@ impl ConversionWebhook {
     pub(super) fn of(definition: &Value) -> Option<Self> {
         let spec = apiextensions_v1::CustomResourceDefinition::of(definition).spec();
         let webhook = spec.conversion().webhook();
-        let known = |version: &str| {
-            ["v1", "v1beta1"]
-                .into_iter()
-                .find(|known| version == *known)
-        };
         let review_version = webhook
             .conversion_review_versions()
             .iter()
-            .find_map(known)?;
+            .find_map(ReviewVersion::parse)?;
         let client_config = webhook.client_config().json().clone();
-        (spec.conversion().strategy() == "Webhook").then_some(Self {
-            client_config,
-            review_version,
-        })
+        ConversionStrategy::Webhook
+            .is(spec.conversion().strategy())
+            .then_some(Self {
+                client_config,
+                review_version,
+            })
     }
 
     /// The body of a request.
@@ -87,8 +100,9 @@ impl ConversionWebhook {
         let mut response = self
             .successful(uid, answer)
             .map_err(|why| format!("failed: {why}"))?;
-        let converted = response["convertedObjects"]
-            .as_array_mut()
+        let converted = apiextensions_v1::ConversionResponse::edit(&mut response)
+            .converted_objects()
+            .create_items()
             .map(std::mem::take)
             .unwrap_or_default();
         if converted.len() != objects.len() {
@@ -114,16 +128,16 @@ impl ConversionWebhook {
     }
 
     fn group_version(&self) -> String {
-        format!("apiextensions.k8s.io/{}", self.review_version)
+        format!("apiextensions.k8s.io/{}", self.review_version.name())
     }
 
     fn successful(&self, uid: &str, mut review: Value) -> Result<Value, ReviewError> {
         // Webhooks of v1beta1 were never held to the kind or the uid.
-        let is_strict = self.review_version == "v1";
+        let is_strict = self.review_version == ReviewVersion::V1;
 
         let expected = self.group_version();
-        let api_version = text(&review, "/apiVersion");
-        let kind = text(&review, "/kind");
+        let api_version = TypeMeta::of(&review).api_version();
+        let kind = TypeMeta::of(&review).kind();
         if is_strict && (api_version != expected || kind != "ConversionReview") {
             return Err(ReviewError::Kind {
                 expected,
@@ -132,11 +146,14 @@ impl ConversionWebhook {
             });
         }
 
-        let response = review.get_mut("response").map_or(Value::Null, Value::take);
+        let response = apiextensions_v1::ConversionReview::edit(&mut review)
+            .response()
+            .take();
         if !response.is_object() {
             return Err(ReviewError::NoResponse);
         }
-        let found = text(&response, "/uid");
+        let view = apiextensions_v1::ConversionResponse::of(&response);
+        let found = view.uid();
         if is_strict && found != uid {
             return Err(ReviewError::Uid {
                 expected: uid.to_owned(),
@@ -144,10 +161,7 @@ impl ConversionWebhook {
             });
         }
 
-        match (
-            text(&response, "/result/status"),
-            text(&response, "/result/message"),
-        ) {
+        match (view.result().status(), view.result().message()) {
             ("Success", _) => Ok(response),
             (status, "") => Err(ReviewError::Status(status.to_owned())),
             (_, message) => Err(ReviewError::Refused(message.to_owned())),
@@ -169,15 +183,16 @@ pub(crate) fn invalid_ca_bundle(definition: &Value) -> Option<FieldError> {
 }
 
 fn check(new: &Value, old: &Value, api_version: &str) -> Result<(), Invalid> {
-    let found = text(new, "/apiVersion");
+    let found = TypeMeta::of(new).api_version();
     if found != api_version {
         return Err(Invalid::new(format!(
             "invalid groupVersion (expected {api_version}, received {found})"
         )));
     }
-    if new["kind"] != old["kind"] {
-        let expected = text(old, "/kind");
-        let found = text(new, "/kind");
+
+    let expected = TypeMeta::of(old).kind();
+    let found = TypeMeta::of(new).kind();
+    if found != expected {
         return Err(Invalid::new(format!(
             "invalid kind (expected {expected}, received {found})"
         )));
@@ -197,7 +212,7 @@ fn check(new: &Value, old: &Value, api_version: &str) -> Result<(), Invalid> {
 
 /// A webhook may change labels and annotations, but no other metadata.
 fn with_metadata(mut new: Value, old: &Value) -> Result<Value, Invalid> {
-    let changed = std::mem::replace(&mut new["metadata"], old["metadata"].clone());
+    let changed = std::mem::replace(&mut new["metadata"], typed::metadata(old).json().clone());
     for field in ["labels", "annotations"] {
         set_meta(
             &mut new,
@@ -206,7 +221,7 @@ fn with_metadata(mut new: Value, old: &Value) -> Result<Value, Invalid> {
         );
     }
 
-    let errors = metadata::validate_texts(meta_v1::ObjectMeta::of(&new["metadata"]));
+    let errors = metadata::validate_texts(typed::metadata(&new));
     let error = errors
         .first()
         .map(|error| Invalid::at(&error.field, &error.message));

@@ -10,6 +10,7 @@ use super::conditions::is_true;
 use super::schemas::Schemas;
 use super::{CLEANUP, ConversionWebhook, CustomResource};
 use crate::catalog::{Kind, Strategy, Subresource, group_version};
+use crate::keyword::{Keyword, keywords};
 
 #[derive(Debug)]
 pub(super) struct Definition {
@@ -19,6 +20,13 @@ pub(super) struct Definition {
     /// The served kinds; none before the names are accepted.
     pub(super) kinds: Vec<Arc<Kind>>,
     pub(super) stored: Option<Arc<Kind>>,
+}
+
+keywords! {
+    enum ResourceScope {
+        Cluster,
+        Namespaced,
+    }
 }
 
 const VERBS: [&str; 8] = [
@@ -38,10 +46,10 @@ impl Definition {
     /// `before` is the previous state. What has not changed since is reused.
     pub(super) fn new(revision: i64, json: &Bytes, before: Option<&Self>) -> Self {
         let mut head: Value = serde_json::from_slice(json).expect("definitions are served as JSON");
-        let versions = head["spec"]
-            .as_object_mut()
-            .and_then(|spec| spec.shift_remove("versions"))
-            .unwrap_or_default();
+        let versions = v1::CustomResourceDefinition::edit(&mut head)
+            .spec()
+            .versions()
+            .take();
 
         let mut definition = Self {
             revision,
@@ -82,7 +90,7 @@ impl Definition {
         definition
     }
 
-    fn typed(&self) -> v1::CustomResourceDefinition<'_> {
+    pub(super) fn typed(&self) -> v1::CustomResourceDefinition<'_> {
         v1::CustomResourceDefinition::of(&self.head)
     }
 
@@ -170,7 +178,7 @@ impl Definition {
             singular: names.singular().to_owned(),
             short_names: names.short_names().iter().map(str::to_owned).collect(),
             categories: names.categories().iter().map(str::to_owned).collect(),
-            namespaced: spec.scope() == "Namespaced",
+            namespaced: ResourceScope::Namespaced.is(spec.scope()),
             verbs: verbs.iter().map(|verb| (*verb).to_owned()).collect(),
             returns_deleted: false,
             storage_prefix: format!("{group}/{}", spec.names().plural()),

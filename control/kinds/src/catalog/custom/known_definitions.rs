@@ -99,7 +99,9 @@ impl KnownDefinitions {
             .definitions
             .values()
             .filter(|definition| definition.group() == group);
-        UsedNames::of(in_group.map(|definition| &definition.head["status"]["acceptedNames"]))
+        UsedNames::of(
+            in_group.map(|definition| definition.typed().status().accepted_names().json()),
+        )
     }
 
     /// The definitions that are being deleted and still have to be cleaned up.

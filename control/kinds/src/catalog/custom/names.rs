@@ -68,7 +68,11 @@ pub fn accept(definition: &mut Value, used: &UsedNames, now: &str) {
     }
     // Categories are shared, so they cannot conflict.
     copy(&requested, "categories", &mut names);
-    definition["status"]["acceptedNames"] = Value::Object(names);
+    CustomResourceDefinition::edit(definition)
+        .status()
+        .create()
+        .accepted_names()
+        .set_json(Value::Object(names));
 
     let Some((reason, message)) = conflict else {
         conditions::set(

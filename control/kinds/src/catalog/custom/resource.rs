@@ -5,13 +5,13 @@ use std::sync::{Arc, OnceLock};
 
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::structural::{self, Columns, Origin, Rules, ScalePaths, Schema};
-use kontiki_schema::typed::{Items, apiextensions_v1 as v1};
+use kontiki_schema::typed::{self, Items, TypeMeta, apiextensions_v1 as v1, autoscaling_v1};
 use serde_json::{Value, json};
 
 use super::ConversionWebhook;
 use super::schemas::Schemas;
 use super::version::by_preference;
-use crate::catalog::json_fields::{drop_status, keep_field, remove, set_meta, text};
+use crate::catalog::json_fields::{drop_status, keep_field, remove};
 use crate::catalog::{
     Column, Context, NAME_COLUMN, Strategy, Target, age, group_version, metadata, name_cell,
 };
@@ -118,7 +118,7 @@ impl CustomResource {
     /// versions show the same values. Comes before any conversion.
     pub fn decode_stored(&self, object: &mut Value) {
         let stored = self
-            .schema_in(text(object, "/apiVersion"))
+            .schema_in(TypeMeta::of(object).api_version())
             .unwrap_or_else(|| self.schema());
         // Releases up to 0.4.0 stored the fields of the version that was written, even those that
         // the storage version lacks. They stay readable in a version that has them.
@@ -133,14 +133,12 @@ impl CustomResource {
         // What is malformed in the store is dropped, so there is no error to report.
         let _ = structural::decode(object, known, Origin::Store);
 
-        if object["metadata"]["generation"].is_null() {
-            set_meta(object, "generation", Some(1.into()));
-        }
+        typed::edit_metadata(object).generation().set_default(1);
     }
 
     /// The last step of a conversion, and the only one without a webhook. It sets no defaults.
     pub fn finish_conversion(&self, object: &mut Value, api_version: &str) {
-        object["apiVersion"] = api_version.into();
+        TypeMeta::edit(object).api_version().set(api_version);
         if let Some(schema) = self.schema_in(api_version) {
             structural::prune(object, schema);
             structural::prune_nulls(object, schema);
@@ -179,7 +177,7 @@ impl CustomResource {
 
     fn find_version<'a>(&self, versions: &'a Value) -> &'a Value {
         let mut all = versions.as_array().into_iter().flatten();
-        all.find(|version| version["name"] == self.version)
+        all.find(|version| v1::CustomResourceDefinitionVersion::of(version).name() == self.version)
             .unwrap_or(&Value::Null)
     }
 
@@ -354,7 +352,7 @@ impl Strategy for CustomResource {
         // With a webhook, the server has decoded the object before it called that.
         if self.webhook.is_none() {
             self.decode_stored(object);
-            if object["apiVersion"] == self.api_version {
+            if TypeMeta::of(object).api_version() == self.api_version {
                 return;
             }
         }
@@ -372,7 +370,7 @@ impl Strategy for CustomResource {
     }
 
     fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
-        let replicas = scale["spec"]["replicas"].as_i64().unwrap_or_default();
+        let replicas = autoscaling_v1::Scale::of(scale).spec().replicas();
         if let Some(scale) = &self.compiled().scale {
             scale.write(object, replicas);
         }

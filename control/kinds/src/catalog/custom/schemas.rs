@@ -8,8 +8,6 @@ use kontiki_schema::structural::Schema;
 use kontiki_schema::typed::apiextensions_v1 as v1;
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::items_mut;
-
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// The schemas, which the kinds of all versions share. A schema is parsed when it is first needed.
@@ -45,16 +43,22 @@ impl Schemas {
         let mut definition: Value =
             serde_json::from_slice(&self.definition).expect("invariant: definitions are JSON");
 
+        let mut definition = v1::CustomResourceDefinition::edit(&mut definition);
+        let mut spec = definition.spec();
+
         // A definition that was made through `v1beta1` has this setting, and may have no schema.
-        if definition["spec"]["preserveUnknownFields"] == true {
-            for version in items_mut(&mut definition["spec"], "versions") {
-                let root = &mut version["schema"]["openAPIV3Schema"];
-                root["type"] = "object".into();
-                preserve_unknown_fields(root);
-                root["nullable"] = false.into();
+        if spec.view().preserve_unknown_fields() {
+            for mut version in spec.versions().iter_mut() {
+                let mut schema = version.schema().create();
+                let mut root = schema.open_apiv3_schema().create();
+                root.type_().set("object");
+                if let Some(root) = root.json_mut() {
+                    preserve_unknown_fields(root);
+                }
+                root.nullable().set(false);
             }
         }
-        definition["spec"]["versions"].take()
+        spec.versions().take()
     }
 
     /// Returns `None` for a version that the definition does not have.

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 
 use kontiki_rules::names;
+use kontiki_rules::network::Family;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, discovery_v1};
 use serde_json::{Value, json};
@@ -13,12 +14,20 @@ use crate::catalog::json_fields::remove;
 use crate::catalog::{
     Column, Context, Strategy, addresses, age_cell, checks, json_fields, name_cell, published,
 };
+use crate::keyword::{Keyword, keywords};
 
-const ADDRESS_TYPES: [&str; 3] = ["FQDN", "IPv4", "IPv6"];
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;
 const PORTS_MAX: usize = 20_000;
 const HINTS_MAX: usize = 8;
+
+keywords! {
+    enum AddressType {
+        Fqdn = "FQDN",
+        Ipv4 = "IPv4",
+        Ipv6 = "IPv6",
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct EndpointSlice;
@@ -55,7 +64,7 @@ impl Strategy for EndpointSlice {
         let address_type = slice.address_type();
         match address_type {
             "" => errors.push(FieldError::required("addressType", "")),
-            other => checks::one_of(other, &ADDRESS_TYPES, "addressType", &mut errors),
+            other => checks::one_of(other, AddressType::NAMES, "addressType", &mut errors),
         }
 
         let ports = slice.ports();
@@ -78,7 +87,7 @@ impl Strategy for EndpointSlice {
         let is_api_server = slice.metadata().namespace() == "default"
             && slice.metadata().labels().get("kubernetes.io/service-name") == Some("kubernetes");
         let allowed = Allowed {
-            address_type,
+            address_type: AddressType::parse(address_type),
             loopback: is_api_server,
         };
         for (index, item) in endpoints.iter().enumerate() {
@@ -156,15 +165,15 @@ fn ports(ports: Items<'_, discovery_v1::EndpointPort<'_>>, errors: &mut Vec<Fiel
 }
 
 /// Which addresses a slice may have.
-struct Allowed<'a> {
-    address_type: &'a str,
+struct Allowed {
+    address_type: Option<AddressType>,
     /// `kontiki dev` runs API servers there.
     loopback: bool,
 }
 
 fn endpoint(
     endpoint: discovery_v1::Endpoint<'_>,
-    allowed: &Allowed<'_>,
+    allowed: &Allowed,
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
@@ -180,10 +189,15 @@ fn endpoint(
     }
     for (index, address) in addresses.into_iter().enumerate() {
         let list = format!("{path}.addresses");
-        if allowed.address_type == "FQDN" {
-            domain(address, &format!("{list}[{index}]"), errors);
-        } else if ADDRESS_TYPES.contains(&allowed.address_type) {
-            ip_address(address, allowed, &list, index, errors);
+        match allowed.address_type {
+            Some(AddressType::Fqdn) => domain(address, &format!("{list}[{index}]"), errors),
+            Some(AddressType::Ipv4) => {
+                ip_address(address, Family::V4, allowed, &list, index, errors)
+            }
+            Some(AddressType::Ipv6) => {
+                ip_address(address, Family::V6, allowed, &list, index, errors)
+            }
+            None => {}
         }
     }
 
@@ -250,16 +264,16 @@ fn domain(address: &str, path: &str, errors: &mut Vec<FieldError>) {
 
 fn ip_address(
     address: &str,
-    allowed: &Allowed<'_>,
+    family: Family,
+    allowed: &Allowed,
     list: &str,
     index: usize,
     errors: &mut Vec<FieldError>,
 ) {
     let path = format!("{list}[{index}]");
-    let address_type = allowed.address_type;
-    let error = match address_type {
-        "IPv6" => addresses::canonical_address_error(address),
-        _ => addresses::address_error(address).map(str::to_owned),
+    let error = match family {
+        Family::V6 => addresses::canonical_address_error(address),
+        Family::V4 => addresses::address_error(address).map(str::to_owned),
     };
     if let Some(error) = error {
         errors.push(FieldError::invalid(path, &json!(address), &error));
@@ -269,11 +283,11 @@ fn ip_address(
     let Ok(parsed) = address.parse::<IpAddr>() else {
         return;
     };
-    if parsed.is_ipv4() != (address_type == "IPv4") {
+    if Family::of(parsed) != family {
         errors.push(FieldError::invalid(
             list,
             &json!(address),
-            &format!("must be an {address_type} address"),
+            &format!("must be an {} address", family.name()),
         ));
     }
     let is_exempt = allowed.loopback && parsed.is_loopback();

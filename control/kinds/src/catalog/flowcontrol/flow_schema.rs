@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use crate::catalog::field_rules::unsupported;
 use crate::catalog::json_fields::or_none;
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
+use crate::keyword::{Keyword, keywords};
 
 const PRECEDENCE_MAX: i64 = 10_000;
 const VERBS: [&str; 9] = [
@@ -21,12 +22,25 @@ const VERBS: [&str; 9] = [
     "update",
     "watch",
 ];
-/// Kinds of subjects, and the field that describes each.
-const SUBJECTS: [(&str, &str); 3] = [
-    ("Group", "group"),
-    ("ServiceAccount", "serviceAccount"),
-    ("User", "user"),
-];
+
+keywords! {
+    enum SubjectKind {
+        Group,
+        ServiceAccount,
+        User,
+    }
+}
+
+impl SubjectKind {
+    /// The field of a subject that describes it.
+    fn field(self) -> &'static str {
+        match self {
+            Self::Group => "group",
+            Self::ServiceAccount => "serviceAccount",
+            Self::User => "user",
+        }
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct FlowSchema;
@@ -247,57 +261,62 @@ fn list(
 }
 
 fn subject(subject: flowcontrol_v1::Subject<'_>, path: &str, errors: &mut Vec<FieldError>) {
-    let kind = subject.kind();
-    if !SUBJECTS.iter().any(|(name, _)| *name == kind) {
-        let kinds = SUBJECTS.map(|(name, _)| name);
+    let Some(kind) = SubjectKind::parse(subject.kind()) else {
+        let path = format!("{path}.kind");
         errors.push(FieldError::not_supported(
-            format!("{path}.kind"),
-            kind,
-            &kinds,
+            path,
+            subject.kind(),
+            SubjectKind::NAMES,
         ));
         return;
-    }
+    };
 
-    for (name, field) in SUBJECTS {
+    for &member in SubjectKind::ALL {
+        let name = member.name();
+        let field = member.field();
         let path = format!("{path}.{field}");
         match subject.json().get(field) {
-            None if name == kind => {
+            None if member == kind => {
                 let detail = format!("{field} is required when subject kind is '{name}'");
                 errors.push(FieldError::required(path, &detail));
             }
-            Some(_) if name != kind => {
+            Some(_) if member != kind => {
                 let detail = format!("{field} is forbidden when subject kind is not '{name}'");
                 errors.push(FieldError::forbidden(path, &detail));
             }
-            Some(details) => {
-                // All three kinds of subject have a `name`, so one type reads them all.
-                let account = flowcontrol_v1::ServiceAccountSubject::of(details).name();
-                if account.is_empty() {
-                    errors.push(FieldError::required(format!("{path}.name"), ""));
-                } else if name == "ServiceAccount" && account != "*" {
-                    checks::named(
-                        names::dns1123_subdomain,
-                        account,
-                        format!("{path}.name"),
-                        errors,
-                    );
-                }
-
-                let namespace = flowcontrol_v1::ServiceAccountSubject::of(details).namespace();
-                if name == "ServiceAccount" && namespace.is_empty() {
-                    let detail = "must specify namespace for service account";
-                    errors.push(FieldError::required(format!("{path}.namespace"), detail));
-                } else if name == "ServiceAccount" {
-                    checks::named(
-                        names::dns1123_label,
-                        namespace,
-                        format!("{path}.namespace"),
-                        errors,
-                    );
-                }
-            }
+            Some(details) => subject_details(kind, details, &path, errors),
             None => {}
         }
+    }
+}
+
+fn subject_details(kind: SubjectKind, details: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    // All three kinds of subject have a `name`, so one type reads them all.
+    let details = flowcontrol_v1::ServiceAccountSubject::of(details);
+    let name = details.name();
+    if name.is_empty() {
+        errors.push(FieldError::required(format!("{path}.name"), ""));
+    }
+    if kind != SubjectKind::ServiceAccount {
+        return;
+    }
+
+    if !name.is_empty() && name != "*" {
+        checks::named(
+            names::dns1123_subdomain,
+            name,
+            format!("{path}.name"),
+            errors,
+        );
+    }
+
+    let path = format!("{path}.namespace");
+    match details.namespace() {
+        "" => {
+            let detail = "must specify namespace for service account";
+            errors.push(FieldError::required(path, detail));
+        }
+        namespace => checks::named(names::dns1123_label, namespace, path, errors),
     }
 }
 

@@ -7,8 +7,16 @@ use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{integer, text};
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
+use crate::keyword::{Keyword, keywords};
 
 const QUEUES_MAX: i64 = 10_000_000;
+
+keywords! {
+    enum LevelType {
+        Exempt,
+        Limited,
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct PriorityLevelConfiguration;
@@ -42,13 +50,13 @@ impl Strategy for PriorityLevelConfiguration {
         let mut errors = Vec::new();
         let spec = level.spec();
         let kind = spec.type_();
-        if (level.metadata().name() == "exempt") != (kind == "Exempt") {
+        if (level.metadata().name() == "exempt") != LevelType::Exempt.is(kind) {
             let detail = "must be 'Exempt' if and only if `name` is 'exempt'";
             errors.push(FieldError::invalid("spec.type", &json!(kind), detail));
         }
         union(
             spec.json(),
-            &["Exempt", "Limited"],
+            LevelType::NAMES,
             &[("Exempt", "exempt"), ("Limited", "limited")],
             "spec",
             &mut errors,
@@ -143,7 +151,9 @@ fn union(
         let path = format!("{path}.{field}");
         match (*member == kind, object[*field].is_object()) {
             // An exempt level needs no settings.
-            (true, false) if kind != "Exempt" => errors.push(FieldError::required(path, "")),
+            (true, false) if !LevelType::Exempt.is(kind) => {
+                errors.push(FieldError::required(path, ""))
+            }
             (false, true) => errors.push(FieldError {
                 message: "Forbidden".to_owned(),
                 ..FieldError::forbidden(path, "")

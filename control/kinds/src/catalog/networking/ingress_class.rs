@@ -10,6 +10,11 @@ use crate::catalog::{Column, Strategy, age_cell, checks, published};
 
 const CONTROLLER_LENGTH_MAX: usize = 250;
 
+pub(crate) fn is_default(class: &Value) -> bool {
+    let metadata = networking_v1::IngressClass::of(class).metadata();
+    metadata.annotations().get(DEFAULT_ANNOTATION) == Some("true")
+}
+
 #[derive(Debug)]
 pub struct IngressClass;
 
@@ -49,11 +54,10 @@ impl Strategy for IngressClass {
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         let class = networking_v1::IngressClass::of(object);
-        let is_default = class.metadata().annotations().get(DEFAULT_ANNOTATION) == Some("true");
         let name = format!(
             "{}{}",
             class.metadata().name(),
-            if is_default { " (default)" } else { "" }
+            if is_default(object) { " (default)" } else { "" }
         );
         let parameters = match class.spec().parameters().present() {
             Some(reference) => {

@@ -16,7 +16,8 @@ pub(crate) struct RuntimeClass;
 
 impl Strategy for RuntimeClass {
     fn default(&self, object: &mut Value) {
-        quantity::canonicalise_list(object.pointer_mut("/overhead/podFixed"));
+        let mut class = node_v1::RuntimeClass::edit(object);
+        quantity::canonicalise_list(class.overhead().pod_fixed().json_mut());
     }
 
     fn has_generation(&self) -> bool {

@@ -1,11 +1,15 @@
 //! Evictions: deletions of pods that respect PodDisruptionBudgets.
 
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{core_v1, policy_v1};
+use kontiki_schema::typed::{core_v1, meta_v1, policy_v1};
 use serde_json::{Value, json};
 
+use super::pod_disruption_budget::UnhealthyPodPolicy;
 use crate::catalog::Context;
+use crate::catalog::condition::ConditionStatus;
+use crate::catalog::core::pod::types::{PodConditionType, PodPhase};
 use crate::catalog::selector::LabelSelector;
+use crate::keyword::Keyword;
 
 /// Pending evictions of one budget; further ones are refused until the controller has confirmed
 /// some.
@@ -29,12 +33,12 @@ pub enum Eviction<'a> {
 pub fn decide<'a>(pod: &Value, budgets: &'a [Value]) -> Result<Eviction<'a>, ApiError> {
     let pod = core_v1::Pod::of(pod);
     let is_terminating = pod.metadata().deletion_timestamp().is_some();
-    match pod.status().phase() {
+    match PodPhase::of(pod) {
         _ if is_terminating => return Ok(Eviction::Free),
-        "Succeeded" | "Failed" => return Ok(Eviction::Free),
+        Some(PodPhase::Succeeded | PodPhase::Failed) => return Ok(Eviction::Free),
         // A pending pod may start meanwhile, and would then need the budget.
-        "Pending" => return Ok(Eviction::IfUnchanged { budget: None }),
-        _ => {}
+        Some(PodPhase::Pending) => return Ok(Eviction::IfUnchanged { budget: None }),
+        Some(PodPhase::Running | PodPhase::Unknown) | None => {}
     }
 
     let mut covering = budgets
@@ -52,11 +56,11 @@ pub fn decide<'a>(pod: &Value, budgets: &'a [Value]) -> Result<Eviction<'a>, Api
     let status = policy_v1::PodDisruptionBudget::of(budget).status();
     let current = status.current_healthy();
     let desired = status.desired_healthy();
-    let is_unprotected = policy_v1::PodDisruptionBudget::of(budget)
+    let policy = policy_v1::PodDisruptionBudget::of(budget)
         .spec()
-        .unhealthy_pod_eviction_policy()
-        == Some("AlwaysAllow")
-        || (current >= desired && desired > 0);
+        .unhealthy_pod_eviction_policy();
+    let is_unprotected =
+        UnhealthyPodPolicy::AlwaysAllow.is(policy) || (current >= desired && desired > 0);
     if !is_ready(pod) && is_unprotected {
         Ok(Eviction::IfUnchanged {
             budget: Some(budget),
@@ -76,7 +80,10 @@ fn covers(budget: policy_v1::PodDisruptionBudget<'_>, pod: core_v1::Pod<'_>) -> 
 
 fn is_ready(pod: core_v1::Pod<'_>) -> bool {
     let mut conditions = pod.status().conditions().iter();
-    conditions.any(|condition| condition.type_() == "Ready" && condition.status() == "True")
+    conditions.any(|condition| {
+        PodConditionType::Ready.is(condition.type_())
+            && ConditionStatus::True.is(condition.status())
+    })
 }
 
 /// The budget after the eviction of a pod.
@@ -119,11 +126,15 @@ pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError
 
     let mut budget = budget.json().clone();
     let allowed = status.disruptions_allowed() - 1;
-    budget["status"]["disruptionsAllowed"] = allowed.into();
+    let mut edited = policy_v1::PodDisruptionBudget::edit(&mut budget);
+    let mut spent = edited.status();
+    spent.disruptions_allowed().set(allowed);
     // Keeps the controller from counting the pod as healthy until it sees the deletion.
-    budget["status"]["disruptedPods"][pod] = ctx.now.clone().into();
+    spent.disrupted_pods().create().entry(pod).set(&ctx.now);
     if allowed == 0 {
-        budget["status"]["conditions"] = exhausted_conditions(status, &ctx.now).into();
+        spent
+            .conditions()
+            .set_items(exhausted_conditions(status, &ctx.now));
     }
     Ok(budget)
 }
@@ -136,7 +147,7 @@ fn exhausted_conditions(status: policy_v1::PodDisruptionBudgetStatus<'_>, now: &
         .position(|condition| condition.type_() == "DisruptionAllowed");
     let since = position
         .and_then(|at| old.get(at))
-        .filter(|condition| condition.status() == "False")
+        .filter(|condition| ConditionStatus::False.is(condition.status()))
         .and_then(|condition| condition.last_transition_time());
     let new = json!({
         "type": "DisruptionAllowed", "status": "False", "reason": "InsufficientPods", "message": "",
@@ -158,10 +169,11 @@ fn explanation(budget: policy_v1::PodDisruptionBudget<'_>) -> String {
         .conditions()
         .iter()
         .find(|condition| condition.type_() == "DisruptionAllowed");
-    let (reason, message) = match condition.filter(|condition| condition.status() == "False") {
-        Some(condition) => (condition.reason(), condition.message()),
-        None => ("", ""),
-    };
+    let (reason, message) =
+        match condition.filter(|condition| ConditionStatus::False.is(condition.status())) {
+            Some(condition) => (condition.reason(), condition.message()),
+            None => ("", ""),
+        };
 
     let current = status.current_healthy();
     let desired = status.desired_healthy();
@@ -203,7 +215,10 @@ fn violated(retry_after_s: u32) -> ApiError {
 
 fn caused(mut error: ApiError, message: &str) -> ApiError {
     let details = error.details.get_or_insert_with(|| json!({}));
-    details["causes"] = json!([{"reason": "DisruptionBudget", "message": message}]);
+    let cause = json!({"reason": "DisruptionBudget", "message": message});
+    meta_v1::StatusDetails::edit(details)
+        .causes()
+        .set_items([cause]);
     error
 }
 

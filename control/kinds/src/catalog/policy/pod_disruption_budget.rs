@@ -3,11 +3,20 @@
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::policy_v1;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::catalog::field_rules::none_negative;
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, checks, int_or_percent, label_selector, name_cell};
+use crate::keyword::{Keyword, keywords};
+
+keywords! {
+    /// When a running pod that is not ready may be evicted.
+    pub(super) enum UnhealthyPodPolicy {
+        AlwaysAllow,
+        IfHealthyBudget,
+    }
+}
 
 static COLUMNS: [Column; 5] = [
     NAME_COLUMN,
@@ -38,10 +47,10 @@ pub(crate) struct PodDisruptionBudget;
 
 impl Strategy for PodDisruptionBudget {
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
-        object["status"] = COUNTERS
-            .iter()
-            .map(|field| ((*field).to_owned(), json!(0)))
-            .collect();
+        let zeros = COUNTERS.into_iter().map(|field| (field, 0)).collect();
+        policy_v1::PodDisruptionBudget::edit(object)
+            .status()
+            .set_json(zeros);
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
@@ -63,10 +72,10 @@ impl Strategy for PodDisruptionBudget {
             spec.selector().json(),
             "spec.selector",
         ));
-        let policies = ["AlwaysAllow", "IfHealthyBudget"];
+
         checks::optional_one_of(
             spec.unhealthy_pod_eviction_policy(),
-            &policies,
+            UnhealthyPodPolicy::NAMES,
             "spec.unhealthyPodEvictionPolicy",
             &mut errors,
         );

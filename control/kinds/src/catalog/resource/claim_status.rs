@@ -22,7 +22,7 @@ const INTERFACE_ADDRESSES_MAX: usize = 16;
 /// Whoever deallocates a claim need not know what drivers have reported about its devices.
 pub(super) fn drop_deallocated(new: &mut Value, old: &Value) {
     let deallocated = &allocated(ResourceClaim::of(old)) - &allocated(ResourceClaim::of(new));
-    if let Some(Value::Array(devices)) = new.pointer_mut("/status/devices") {
+    if let Some(Value::Array(devices)) = ResourceClaim::edit(new).status().devices().json_mut() {
         devices.retain(|device| !deallocated.contains(&id(AllocatedDeviceStatus::of(device))));
     }
 }

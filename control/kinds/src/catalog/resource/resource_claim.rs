@@ -9,14 +9,23 @@ use serde_json::{Value, json};
 
 use super::fields::{self, DRIVER_CONFIGS_MAX};
 use super::{claim_status, gated};
-use crate::catalog::json_fields::{drop_status, items_mut, keep_field, set_default_zero, text};
+use crate::catalog::json_fields::{drop_status, items_mut, keep_field, set_default_zero};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, DEFAULT_COLUMNS, Strategy};
 use crate::catalog::{age_cell, checks, metadata, name_cell, published};
+use crate::keyword::{Keyword, keywords};
 
 const REQUESTS_MAX: usize = 32;
 const SUBREQUESTS_MAX: usize = 8;
 const CLAIM_CONSTRAINTS_MAX: usize = 32;
+
+keywords! {
+    /// How many of the matching devices a request gets.
+    enum AllocationMode {
+        All,
+        ExactCount,
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct ResourceClaim {
@@ -25,7 +34,8 @@ pub(crate) struct ResourceClaim {
 
 impl Strategy for ResourceClaim {
     fn default(&self, object: &mut Value) {
-        if let Some(allocated) = object.pointer_mut("/status/allocation/devices") {
+        let mut claim = resource_v1::ResourceClaim::edit(object);
+        if let Some(allocated) = claim.status().allocation().devices().json_mut() {
             items_mut(allocated, "results").for_each(default_tolerations);
         }
 
@@ -33,7 +43,10 @@ impl Strategy for ResourceClaim {
             return;
         };
         for request in items_mut(devices, "requests") {
-            if let Some(exactly) = request.get_mut("exactly") {
+            if let Some(exactly) = resource_v1::DeviceRequest::edit(request)
+                .exactly()
+                .json_mut()
+            {
                 default_request(exactly);
             }
             items_mut(request, "firstAvailable").for_each(default_request);
@@ -58,7 +71,9 @@ impl Strategy for ResourceClaim {
         keep_all_but_status(new, old);
         gated::drop_new(gated::OF_CLAIM_STATUS, new, old);
         claim_status::drop_deallocated(new, old);
-        if let Some(Value::Object(status)) = new.get_mut("status") {
+        if let Some(Value::Object(status)) =
+            resource_v1::ResourceClaim::edit(new).status().json_mut()
+        {
             status.retain(|_, member| member.as_array().is_none_or(|list| !list.is_empty()));
         }
     }
@@ -174,9 +189,13 @@ fn default_tolerations(parent: &mut Value) {
 
 fn default_request(request: &mut Value) {
     default_tolerations(request);
-    set_default_zero(request, "allocationMode", "ExactCount");
-    if text(request, "/allocationMode") == "ExactCount" {
-        set_default_zero(request, "count", 1);
+
+    let mut request = resource_v1::DeviceSubRequest::edit(request);
+    request
+        .allocation_mode()
+        .set_default_zero(AllocationMode::ExactCount);
+    if AllocationMode::ExactCount.is(request.view().allocation_mode()) {
+        request.count().set_default_zero(1);
     }
 }
 
@@ -312,16 +331,18 @@ fn devices(request: resource_v1::DeviceSubRequest<'_>, path: &str, errors: &mut 
     fields::capacities(capacities, &format!("{path}.capacity.requests"), errors);
 
     let count = request.count();
-    let detail = match request.allocation_mode() {
-        "All" if count != 0 => "must not be specified when allocationMode is 'All'",
-        "ExactCount" if count <= 0 => "must be greater than zero",
-        "All" | "ExactCount" => return,
-        other => {
+    let detail = match AllocationMode::parse(request.allocation_mode()) {
+        Some(AllocationMode::All) if count != 0 => {
+            "must not be specified when allocationMode is 'All'"
+        }
+        Some(AllocationMode::ExactCount) if count <= 0 => "must be greater than zero",
+        Some(_) => return,
+        None => {
             let path = format!("{path}.allocationMode");
             errors.push(FieldError::not_supported(
                 path,
-                other,
-                &["All", "ExactCount"],
+                request.allocation_mode(),
+                AllocationMode::NAMES,
             ));
             return;
         }

@@ -6,7 +6,9 @@ use kontiki_schema::status::{FieldError, qualified_resource};
 use kontiki_schema::typed::storagemigration_v1;
 use serde_json::Value;
 
+use crate::catalog::condition::ConditionStatus;
 use crate::catalog::{Column, Strategy, checks, name_cell, published};
+use crate::keyword::Keyword;
 
 #[derive(Debug)]
 pub(crate) struct StorageVersionMigration;
@@ -72,7 +74,7 @@ impl Strategy for StorageVersionMigration {
             .status()
             .conditions()
             .iter()
-            .filter(|c| c.status() == "True");
+            .filter(|c| ConditionStatus::True.is(c.status()));
         let state = conditions
             .map(|condition| condition.type_())
             .next_back()

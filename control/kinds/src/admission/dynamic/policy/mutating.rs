@@ -4,14 +4,32 @@ use kontiki_schema::apply::{Writer, apply};
 use kontiki_schema::cel::{Budget, Place};
 use kontiki_schema::patch::{self, JsonPatchError};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::admissionregistration_v1 as v1;
+use kontiki_schema::typed::{self, admissionregistration_v1 as v1};
 use serde_json::Value;
 
 use super::BoundPolicy;
 use crate::admission::Attributes;
 use crate::admission::dynamic::denied;
-use crate::admission::dynamic::expressions::failure_of;
+use crate::admission::dynamic::expressions::{ConditionsError, FailedExpression};
 use crate::admission::dynamic::review::Review;
+use crate::catalog::admissionregistration::types::PatchType;
+use crate::keyword::Keyword;
+
+/// Why a policy has not changed the object as it says.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MutationError {
+    #[error(transparent)]
+    Conditions(#[from] ConditionsError),
+    #[error(transparent)]
+    Expression(#[from] FailedExpression),
+    #[error("JSON Patch: {0}")]
+    Patch(JsonPatchError),
+    #[error("the apply configuration is not an object")]
+    NotAnObject,
+    /// The result is no object of its kind.
+    #[error(transparent)]
+    Refused(#[from] ApiError),
+}
 
 impl BoundPolicy<'_> {
     /// Runs a MutatingAdmissionPolicy, and returns the new object.
@@ -29,7 +47,7 @@ impl BoundPolicy<'_> {
             if let Err(why) = self.mutate_with(review, &params, &mut object)
                 && self.fails_closed()
             {
-                return Err(denial(write, &self.title(), &why, "Invalid"));
+                return Err(denial(write, &self.title(), &why.to_string(), "Invalid"));
             }
         }
         Ok(object)
@@ -41,13 +59,13 @@ impl BoundPolicy<'_> {
         review: &Review<'_>,
         params: &Value,
         object: &mut Value,
-    ) -> Result<(), String> {
+    ) -> Result<(), MutationError> {
         let spec = v1::MutatingAdmissionPolicy::of(self.policy).spec();
         // The conditions are checked once: the first mutation often makes them false.
         let before = Review { object, ..*review };
         if !self
             .scope(&before, params)
-            .meets(spec.match_conditions().as_slice())?
+            .check_conditions(spec.match_conditions().as_slice())?
         {
             return Ok(());
         }
@@ -63,13 +81,18 @@ impl BoundPolicy<'_> {
         outcome
     }
 
-    fn run(&self, review: &Review<'_>, params: &Value, text: &str) -> Result<Value, String> {
+    fn run(
+        &self,
+        review: &Review<'_>,
+        params: &Value,
+        text: &str,
+    ) -> Result<Value, FailedExpression> {
         let mut budget = Budget::default();
         let mut scope = self.scope(review, params);
         scope.define_variables(self.policy, Place::Mutation, &mut budget);
         scope
-            .run(text, Place::Mutation, &mut budget)
-            .map_err(|why| failure_of(text, &why))
+            .run_one(text, Place::Mutation, &mut budget)
+            .map_err(|why| why.in_expression(text))
     }
 }
 
@@ -87,24 +110,23 @@ fn denial(write: &Attributes<'_>, title: &str, why: &str, reason: &str) -> ApiEr
 pub(super) fn mutated(
     review: &Review<'_>,
     mutation: v1::Mutation<'_>,
-    run: impl FnOnce(&str) -> Result<Value, String>,
-) -> Result<Value, String> {
+    run: impl FnOnce(&str) -> Result<Value, FailedExpression>,
+) -> Result<Value, MutationError> {
     let kind = review.write.kind;
     let object = review.object;
-    let failed = |error: ApiError| error.message;
-    if mutation.patch_type() == "JSONPatch" {
+    if PatchType::JsonPatch.is(mutation.patch_type()) {
         let operations = run(mutation.json_patch().expression())?;
         return match patch::json_explained(object, operations.to_string().as_bytes()) {
-            Ok(patched) => review.decoded(patched).map_err(failed),
+            Ok(patched) => Ok(review.decoded(patched)?),
             // As upstream, this skips the patch and is no error.
             Err(JsonPatchError::TestFailed(_)) => Ok(object.clone()),
-            Err(why) => Err(format!("JSON Patch: {why}")),
+            Err(why) => Err(MutationError::Patch(why)),
         };
     }
 
     let mut configuration = run(mutation.apply_configuration().expression())?;
     if !configuration.is_object() {
-        return Err("the apply configuration is not an object".to_owned());
+        return Err(MutationError::NotAnObject);
     }
     for field in ["apiVersion", "kind"] {
         configuration[field] = object[field].clone();
@@ -119,8 +141,11 @@ pub(super) fn mutated(
         now: "",
         resets: &[],
     };
-    let mut merged =
-        apply(kind.type_ref(), Some(object), &configuration, &writer, true).map_err(failed)?;
-    merged["metadata"]["managedFields"] = object["metadata"]["managedFields"].clone();
-    review.decoded(merged).map_err(failed)
+    let mut merged = apply(kind.type_ref(), Some(object), &configuration, &writer, true)?;
+    let managers = typed::metadata(object).managed_fields().json().clone();
+    typed::edit_metadata(&mut merged)
+        .create()
+        .managed_fields()
+        .set_json(managers);
+    Ok(review.decoded(merged)?)
 }

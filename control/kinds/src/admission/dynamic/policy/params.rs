@@ -9,7 +9,9 @@ use super::{BoundPolicy, binding_spec, spec_of};
 use crate::admission::dynamic::constraints::has_labels;
 use crate::admission::{Attributes, View};
 use crate::catalog::Kind;
+use crate::catalog::admissionregistration::types::NotFoundAction;
 use crate::catalog::selector::LabelSelector;
+use crate::keyword::Keyword;
 
 /// Why a policy cannot run.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +59,7 @@ impl BoundPolicy<'_> {
             .parameter_not_found_action();
         match self.found_params(write) {
             found if !self.fails_closed() => Ok(found.unwrap_or_default()),
-            Ok(found) if found.is_empty() && if_not_found != Some("Allow") => {
+            Ok(found) if found.is_empty() && !NotFoundAction::Allow.is(if_not_found) => {
                 Err(Misconfigured::Binding(
                     "no params found for policy binding with `Deny` parameterNotFoundAction",
                 ))

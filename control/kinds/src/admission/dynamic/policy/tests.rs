@@ -143,6 +143,7 @@ fn mutated_by(patch_type: &str, result: Value) -> Result<Value, String> {
         };
         let mutation = json!({"patchType": patch_type});
         mutated(&review, v1::Mutation::of(&mutation), |_| Ok(result))
+            .map_err(|error| error.to_string())
     })
 }
 

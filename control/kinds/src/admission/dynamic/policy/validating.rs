@@ -1,5 +1,7 @@
 //! Runs a ValidatingAdmissionPolicy, and takes the actions of its binding.
 
+use std::error::Error;
+
 use kontiki_schema::cel::{Budget, Place};
 use kontiki_schema::status::{ApiError, truncated};
 use kontiki_schema::typed::admissionregistration_v1 as v1;
@@ -8,8 +10,10 @@ use serde_json::{Value, json};
 use super::{BoundPolicy, binding_spec, spec_of};
 use crate::admission::Attributes;
 use crate::admission::dynamic::denied;
-use crate::admission::dynamic::expressions::{OutOfBudget, Scope, failure_of};
+use crate::admission::dynamic::expressions::{OutOfBudget, Scope};
 use crate::admission::dynamic::review::Review;
+use crate::catalog::admissionregistration::types::ValidationAction;
+use crate::keyword::Keyword;
 
 /// Longer messages of expressions are ignored, as upstream does.
 const MESSAGE_SIZE_MAX: usize = 5 * 1024;
@@ -43,7 +47,7 @@ impl BoundPolicy<'_> {
     }
 
     fn validate_in(&self, write: &Attributes<'_>, mut scope: Scope<'_>) -> Result<(), ApiError> {
-        match scope.meets(spec_of(self.policy).match_conditions().as_slice()) {
+        match scope.check_conditions(spec_of(self.policy).match_conditions().as_slice()) {
             Ok(true) => {}
             Ok(false) => return Ok(()),
             Err(why) => return self.enforce(write, self.failure(0, why).as_slice()),
@@ -55,7 +59,7 @@ impl BoundPolicy<'_> {
             Ok(violations) => self
                 .enforce(write, &violations)
                 .and(self.annotate(write, &scope)),
-            Err(why) => self.enforce(write, self.failure(0, why.to_string()).as_slice()),
+            Err(why) => self.enforce(write, self.failure(0, why).as_slice()),
         }
     }
 
@@ -75,7 +79,7 @@ impl BoundPolicy<'_> {
                 Ok(_) => {
                     // If the message's expression fails, the static message is used.
                     let computed =
-                        scope.run(validation.message_expression(), Place::Validation, budget);
+                        scope.run_one(validation.message_expression(), Place::Validation, budget);
                     violations.push(Violation {
                         index,
                         message: message(validation, computed.as_ref().ok()),
@@ -83,17 +87,17 @@ impl BoundPolicy<'_> {
                     });
                 }
                 Err(why) => violations
-                    .extend(self.failure(index, failure_of(validation.expression(), &why))),
+                    .extend(self.failure(index, why.in_expression(validation.expression()))),
             }
         }
         Ok(violations)
     }
 
     /// An error counts as a violation, unless the policy ignores failures.
-    fn failure(&self, index: usize, message: String) -> Option<Violation> {
+    fn failure(&self, index: usize, error: impl Error) -> Option<Violation> {
         self.fails_closed().then(|| Violation {
             index,
-            message,
+            message: error.to_string(),
             reason: String::new(),
         })
     }
@@ -104,7 +108,7 @@ impl BoundPolicy<'_> {
         let texts = annotations.iter().map(|each| each.value_expression());
         let values = match scope.run_all(texts, Place::Validation, &mut Budget::default()) {
             Ok(values) => values,
-            Err(why) => return self.enforce(write, self.failure(0, why.to_string()).as_slice()),
+            Err(why) => return self.enforce(write, self.failure(0, why).as_slice()),
         };
 
         let mut verdict = Ok(());
@@ -118,7 +122,7 @@ impl BoundPolicy<'_> {
                 }
                 // As upstream, this denies the write whatever the binding's actions are.
                 Err(why) if self.fails_closed() && verdict.is_ok() => {
-                    let why = failure_of(annotation.value_expression(), &why);
+                    let why = why.in_expression(annotation.value_expression()).to_string();
                     verdict = Err(denial(write, &self.title(), &why, ""));
                 }
                 Ok(_) | Err(_) => {}
@@ -129,14 +133,15 @@ impl BoundPolicy<'_> {
 
     fn enforce(&self, write: &Attributes<'_>, violations: &[Violation]) -> Result<(), ApiError> {
         let actions = binding_spec(self.binding).validation_actions();
+        let takes = |action: ValidationAction| actions.contains(action.name());
         for Violation { index, message, .. } in violations {
-            if actions.contains("Warn") {
+            if takes(ValidationAction::Warn) {
                 let title = self.title();
                 write.warnings.add(format!(
                     "Validation failed for ValidatingAdmissionPolicy {title}: {message}"
                 ));
             }
-            if actions.contains("Audit") {
+            if takes(ValidationAction::Audit) {
                 let failure = json!({
                     "message": message, "policy": self.name(), "binding": self.binding_name(),
                     "expressionIndex": index, "validationActions": actions,
@@ -149,7 +154,7 @@ impl BoundPolicy<'_> {
         }
 
         match violations.first() {
-            Some(first) if actions.contains("Deny") => {
+            Some(first) if takes(ValidationAction::Deny) => {
                 Err(denial(write, &self.title(), &first.message, &first.reason))
             }
             _ => Ok(()),

@@ -1,35 +1,26 @@
 //! Metric sources, and how tables show them.
 
 use kontiki_rules::quantity;
+use kontiki_schema::typed::autoscaling_v2 as v2;
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{integer, items, text};
+use super::types::{MetricType, TargetType};
+use crate::keyword::Keyword;
 
 /// Metrics shown in a row; the rest is only counted.
 const SHOWN_MAX: usize = 2;
 
-/// The field of a metric that has its details.
-pub(super) fn field(kind: &str) -> Option<&'static str> {
-    Some(match kind {
-        "ContainerResource" => "containerResource",
-        "External" => "external",
-        "Object" => "object",
-        "Pods" => "pods",
-        "Resource" => "resource",
-        _ => return None,
-    })
-}
-
 /// The processor time of pods, in percent of what they request.
 pub(super) fn cpu(percent: i64) -> Value {
-    let target = json!({"type": "Utilization", "averageUtilization": percent});
-    json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})
+    let target = json!({"type": TargetType::Utilization.name(), "averageUtilization": percent});
+    json!({"type": MetricType::Resource.name(), "resource": {"name": "cpu", "target": target}})
 }
 
 /// `cpu: 40%/50%, 3/10`.
 pub(super) fn cell(object: &Value) -> Value {
-    let specs = items(object, "/spec/metrics");
-    let statuses = items(object, "/status/currentMetrics");
+    let autoscaler = v2::HorizontalPodAutoscaler::of(object);
+    let specs = autoscaler.spec().metrics();
+    let statuses = autoscaler.status().current_metrics().as_slice();
     if specs.is_empty() {
         return "<none>".into();
     }
@@ -47,47 +38,38 @@ pub(super) fn cell(object: &Value) -> Value {
     }
 }
 
-fn current_and_target(spec: &Value, status: &Value) -> String {
-    let kind = text(spec, "/type");
-    let Some(field) = field(kind) else {
+fn current_and_target(spec: v2::MetricSpec<'_>, status: &Value) -> String {
+    let Some(kind) = MetricType::parse(spec.type_()) else {
         return "<unknown type>".to_owned();
     };
-    let source = &spec[field];
-    let current = &status[field]["current"];
-    let target = &source["target"];
-    let amount =
-        |value: &Value| quantity::canonical(value).unwrap_or_else(|_| "<unknown>".to_owned());
-    let average = target.get("averageValue");
+    // All kinds have their target and their current value in the same fields.
+    let source = v2::ResourceMetricSource::of(&spec.json()[kind.field()]);
+    let current = v2::ResourceMetricStatus::of(&status[kind.field()]).current();
+    let target = source.target();
 
-    if !matches!(kind, "Resource" | "ContainerResource") {
-        let name = if average.is_some() {
-            "averageValue"
-        } else {
-            "value"
-        };
-        let note = if average.is_some() && kind != "Pods" {
-            " (avg)"
-        } else {
-            ""
-        };
-        return format!("{}/{}{note}", amount(&current[name]), amount(&target[name]));
-    }
+    let amount = |value| quantity::canonical(value).unwrap_or_else(|_| "<unknown>".to_owned());
+    let amounts = |current, target| format!("{}/{}", amount(current), amount(target));
+    let averages = || amounts(current.average_value(), target.average_value());
+    let is_average = target.json().get("averageValue").is_some();
 
-    let name = text(source, "/name");
-    let percent = |value: &Value, absent: &str| {
-        integer(value, "/averageUtilization")
-            .map_or_else(|| absent.to_owned(), |percent| format!("{percent}%"))
-    };
-    match average {
-        Some(average) => format!(
-            "{name}: {}/{}",
-            amount(&current["averageValue"]),
-            amount(average)
-        ),
-        None => format!(
-            "{name}: {}/{}",
-            percent(current, "<unknown>"),
-            percent(target, "<auto>")
+    match (kind, is_average) {
+        (MetricType::Pods, true) => averages(),
+        (MetricType::Object | MetricType::External, true) => format!("{} (avg)", averages()),
+        (MetricType::Pods | MetricType::Object | MetricType::External, false) => {
+            amounts(current.value(), target.value())
+        }
+        (MetricType::Resource | MetricType::ContainerResource, true) => {
+            format!("{}: {}", source.name(), averages())
+        }
+        (MetricType::Resource | MetricType::ContainerResource, false) => format!(
+            "{}: {}/{}",
+            source.name(),
+            percent(current.average_utilization(), "<unknown>"),
+            percent(target.average_utilization(), "<auto>")
         ),
     }
+}
+
+fn percent(number: Option<i64>, absent: &str) -> String {
+    number.map_or_else(|| absent.to_owned(), |number| format!("{number}%"))
 }

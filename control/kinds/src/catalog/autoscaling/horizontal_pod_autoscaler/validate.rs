@@ -6,21 +6,15 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::autoscaling_v2 as v2;
 use serde_json::{Value, json};
 
-use super::metrics;
+use super::types::{MetricType, TargetType};
 use crate::catalog::checks;
 use crate::catalog::core::resource_names;
 use crate::catalog::field_rules::not_negative;
 use crate::catalog::json_fields::text;
+use crate::keyword::Keyword;
 
 const STABILIZATION_MAX_S: i64 = 3600;
 const PERIOD_MAX_S: i64 = 1800;
-const METRICS: [&str; 5] = [
-    "ContainerResource",
-    "External",
-    "Object",
-    "Pods",
-    "Resource",
-];
 
 pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
@@ -47,9 +41,12 @@ pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
     }
     // Metrics of pods do not exist without pods.
     if least == Some(0)
-        && !all
-            .iter()
-            .any(|metric| matches!(metric.type_(), "Object" | "External"))
+        && !all.iter().any(|metric| {
+            matches!(
+                MetricType::parse(metric.type_()),
+                Some(MetricType::Object | MetricType::External)
+            )
+        })
     {
         let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
         errors.push(FieldError::forbidden("spec.metrics", detail));
@@ -126,64 +123,69 @@ fn metric(metric: &Value, path: &str, errors: &mut Vec<FieldError>) {
             "must specify a metric source type",
         ));
     }
-    let expected = metrics::field(kind);
+    let expected = MetricType::parse(kind);
     if expected.is_none() {
         errors.push(FieldError::not_supported(
             format!("{path}.type"),
             kind,
-            &METRICS,
+            MetricType::NAMES,
         ));
     }
 
-    let fields = [
-        "object",
-        "external",
-        "pods",
-        "resource",
-        "containerResource",
+    let kinds = [
+        MetricType::Object,
+        MetricType::External,
+        MetricType::Pods,
+        MetricType::Resource,
+        MetricType::ContainerResource,
     ];
-    let present: Vec<&str> = fields
+    let present: Vec<MetricType> = kinds
         .into_iter()
-        .filter(|field| metric[*field].is_object())
+        .filter(|kind| metric[kind.field()].is_object())
         .collect();
+    let path_of = |kind: MetricType| format!("{path}.{}", kind.field());
     // As upstream, only the first source is validated.
-    if let Some(first) = present.first() {
-        source(first, &metric[*first], &format!("{path}.{first}"), errors);
+    if let Some(&first) = present.first() {
+        source(first, &metric[first.field()], &path_of(first), errors);
     }
 
     if let Some(expected) = expected.filter(|expected| !present.contains(expected)) {
         let detail = "must populate information for the given metric source";
-        errors.push(FieldError::required(format!("{path}.{expected}"), detail));
+        errors.push(FieldError::required(path_of(expected), detail));
     }
     if present.len() > 1 {
-        for extra in present.iter().filter(|field| Some(**field) != expected) {
+        for extra in present.into_iter().filter(|kind| Some(*kind) != expected) {
             let detail = "must populate the given metric source only";
-            errors.push(FieldError::forbidden(format!("{path}.{extra}"), detail));
+            errors.push(FieldError::forbidden(path_of(extra), detail));
         }
     }
 }
 
-fn source(field: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let resource = matches!(field, "resource" | "containerResource");
-    if field == "object" {
+fn source(kind: MetricType, source: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    // Between them, these two have the fields of all kinds.
+    let of_object = v2::ObjectMetricSource::of(source);
+    let of_container = v2::ContainerResourceMetricSource::of(source);
+
+    let resource = kind.is_of_resource();
+    if kind == MetricType::Object {
         reference(
-            &source["describedObject"],
+            of_object.described_object().json(),
             &format!("{path}.describedObject"),
             errors,
         );
     }
     if resource {
-        if text(source, "/name").is_empty() {
+        if of_container.name().is_empty() {
             errors.push(FieldError::required(
                 format!("{path}.name"),
                 "must specify a resource name",
             ));
-        } else if field == "containerResource" {
-            resource_names::container(text(source, "/name"), &format!("{path}.name"), errors);
+        } else if kind == MetricType::ContainerResource {
+            resource_names::container(of_container.name(), &format!("{path}.name"), errors);
         }
     } else {
         path_segment(
-            &source["metric"],
+            of_object.metric().json(),
             "name",
             &format!("{path}.metric"),
             "must specify a metric name",
@@ -191,8 +193,8 @@ fn source(field: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>)
         );
     }
 
-    if field == "containerResource" {
-        match text(source, "/container") {
+    if kind == MetricType::ContainerResource {
+        match of_container.container() {
             "" => errors.push(FieldError::required(
                 format!("{path}.container"),
                 "must specify a container",
@@ -203,23 +205,23 @@ fn source(field: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>)
         }
     }
 
-    let goal = v2::MetricTarget::of(&source["target"]);
+    let goal = of_object.target();
     let path = format!("{path}.target");
     target(goal, &path, errors);
 
     let value = !goal.value().is_null();
     let average = !goal.average_value().is_null();
     let percent = goal.average_utilization().is_some();
-    let missing = match field {
-        "object" if !value && !average => Some((
+    let missing = match kind {
+        MetricType::Object if !value && !average => Some((
             "averageValue",
             "must set either a target value or averageValue",
         )),
-        "external" if !value && !average => Some((
+        MetricType::External if !value && !average => Some((
             "averageValue",
             "must set either a target value for metric or a per-pod target",
         )),
-        "pods" if !average => Some((
+        MetricType::Pods if !average => Some((
             "averageValue",
             "must specify a positive target averageValue",
         )),
@@ -233,7 +235,7 @@ fn source(field: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>)
         missing.map(|(name, detail)| FieldError::required(format!("{path}.{name}"), detail)),
     );
 
-    if field == "external" && value && average {
+    if kind == MetricType::External && value && average {
         let detail = "may not set both a target value for metric and a per-pod target";
         errors.push(FieldError::forbidden(format!("{path}.value"), detail));
     }
@@ -254,7 +256,7 @@ fn target(target: v2::MetricTarget<'_>, path: &str, errors: &mut Vec<FieldError>
             "must specify a metric target type",
         ));
     }
-    if !matches!(kind, "Utilization" | "Value" | "AverageValue") {
+    if TargetType::parse(kind).is_none() {
         let detail = "must be either Utilization, Value, or AverageValue";
         errors.push(FieldError::invalid(
             format!("{path}.type"),

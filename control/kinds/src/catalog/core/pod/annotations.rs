@@ -4,7 +4,9 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, core_v1, meta_v1};
 use serde_json::{Map, Value, json};
 
+use super::types::ProfileType;
 use super::{MIRROR, apparmor, is_mirror, validate};
+use crate::keyword::Keyword;
 
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
@@ -207,11 +209,13 @@ fn seccomp_mismatch(
 ) -> Option<FieldError> {
     let local = annotation.strip_prefix("localhost/");
     let is_default = matches!(annotation, "runtime/default" | "docker/default");
-    let (field, what) = match profile.type_() {
-        "Unconfined" if annotation != "unconfined" => ("type", "type"),
-        "RuntimeDefault" if !is_default => ("type", "type"),
-        "Localhost" if local.is_none() => ("type", "type"),
-        "Localhost" if local != profile.localhost_profile() => ("localhostProfile", "profile"),
+    let (field, what) = match ProfileType::parse(profile.type_())? {
+        ProfileType::Unconfined if annotation != "unconfined" => ("type", "type"),
+        ProfileType::RuntimeDefault if !is_default => ("type", "type"),
+        ProfileType::Localhost if local.is_none() => ("type", "type"),
+        ProfileType::Localhost if local != profile.localhost_profile() => {
+            ("localhostProfile", "profile")
+        }
         _ => return None,
     };
 

@@ -9,6 +9,9 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
+use super::types::ProfileType;
+use crate::keyword::Keyword;
+
 const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 pub(super) fn new_pod(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
@@ -76,11 +79,13 @@ fn mismatch(
     path: &str,
 ) -> Option<FieldError> {
     let local = annotation.strip_prefix("localhost/");
-    let (field, what) = match profile.type_() {
-        "Unconfined" if annotation != "unconfined" => ("type", "type"),
-        "RuntimeDefault" if annotation != "runtime/default" => ("type", "type"),
-        "Localhost" if local.is_none() => ("type", "type"),
-        "Localhost" if local != profile.localhost_profile() => ("localhostProfile", "profile"),
+    let (field, what) = match ProfileType::parse(profile.type_())? {
+        ProfileType::Unconfined if annotation != "unconfined" => ("type", "type"),
+        ProfileType::RuntimeDefault if annotation != "runtime/default" => ("type", "type"),
+        ProfileType::Localhost if local.is_none() => ("type", "type"),
+        ProfileType::Localhost if local != profile.localhost_profile() => {
+            ("localhostProfile", "profile")
+        }
         _ => return None,
     };
 

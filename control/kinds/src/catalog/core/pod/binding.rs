@@ -1,14 +1,17 @@
 //! The `binding` subresource, through which a scheduler assigns a pod to a node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_encodings::names;
 use kontiki_schema::status::{ApiError, FieldError};
-use kontiki_schema::typed::{core_v1, metadata};
+use kontiki_schema::typed::{self, Entries, Setter, core_v1, metadata};
 use serde_json::{Value, json};
 
+use super::types::PodConditionType;
 use super::{annotations, claim_name};
-use crate::catalog::{Context, json_fields};
+use crate::catalog::Context;
+use crate::catalog::condition::ConditionStatus;
+use crate::keyword::Keyword;
 
 /// Assigns the pod to the node of the binding, merges the binding's labels and annotations, and
 /// sets the condition PodScheduled. The caller must write the result only if the stored pod is
@@ -73,13 +76,10 @@ pub fn bind_into(mut bound: Value, binding: &Value, ctx: &Context) -> Result<Val
 
     check_annotations(pod, binding)?;
 
-    json_fields::set(&mut bound, "/spec", "nodeName", node);
-    for (field, added) in [
-        ("annotations", binding.metadata().annotations()),
-        ("labels", binding.metadata().labels()),
-    ] {
-        merge(&mut bound["metadata"], field, added.json());
-    }
+    let mut pod = core_v1::Pod::edit(&mut bound);
+    pod.spec().node_name().set(node);
+    merge(pod.metadata().create().annotations(), wanted.annotations());
+    merge(pod.metadata().labels(), wanted.labels());
     set_scheduled(&mut bound, &ctx.now);
     Ok(bound)
 }
@@ -118,7 +118,7 @@ fn check_annotations(pod: core_v1::Pod<'_>, binding: core_v1::Binding<'_>) -> Re
     let node = binding.target().name();
     let mut merged = json!({"metadata": {"annotations": {}}, "spec": {"nodeName": node}});
     for annotations in [pod.metadata().annotations(), added] {
-        merge(&mut merged["metadata"], "annotations", annotations.json());
+        merge(typed::edit_metadata(&mut merged).annotations(), annotations);
     }
     let merged = core_v1::Pod::of(&merged);
 
@@ -152,25 +152,28 @@ fn target_errors(binding: core_v1::Binding<'_>) -> Vec<FieldError> {
     errors
 }
 
-fn merge(metadata: &mut Value, field: &str, from: &Value) {
-    let Some(from) = from.as_object().filter(|map| !map.is_empty()) else {
+fn merge(into: Setter<'_, BTreeMap<String, String>>, from: Entries<'_, &str>) {
+    let Some(from) = from.json().as_object().filter(|map| !map.is_empty()) else {
         return;
     };
-    if let Some(Value::Object(into)) = json_fields::object_mut(metadata, field) {
+    if let Some(Value::Object(into)) = into.create().json_mut() {
         into.extend(from.clone());
     }
 }
 
 fn set_scheduled(pod: &mut Value, now: &str) {
-    let condition = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": now});
-    let Some(status) = json_fields::object_mut(pod, "status") else {
-        return;
-    };
-    json_fields::remove(status, "nominatedNodeName");
+    let scheduled = PodConditionType::PodScheduled;
+    let condition = json!({
+        "type": scheduled.name(),
+        "status": ConditionStatus::True.name(),
+        "lastTransitionTime": now,
+    });
 
-    json_fields::set_default(status, "conditions", Value::Array(Vec::new()));
-    if let Some(conditions) = status["conditions"].as_array_mut() {
-        conditions.retain(|other| core_v1::PodCondition::of(other).type_() != "PodScheduled");
+    let mut pod = core_v1::Pod::edit(pod);
+    let mut status = pod.status().create();
+    status.nominated_node_name().remove();
+    if let Some(conditions) = status.conditions().create_items() {
+        conditions.retain(|other| !scheduled.is(core_v1::PodCondition::of(other).type_()));
         conditions.push(condition);
     }
 }

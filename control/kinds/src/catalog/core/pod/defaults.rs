@@ -4,15 +4,17 @@ use kontiki_rules::quantity;
 use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
+use super::types::{DnsPolicy, RestartPolicy};
 use crate::catalog::core::persistent_volume_claim as claim;
 
 const FILE_MODE: i64 = 0o644;
 
 /// Defaults of every pod spec, including those in templates.
 pub(crate) fn pod_spec(spec: &mut core_v1::PodSpecSetter<'_>) {
-    spec.restart_policy().set_default_zero("Always");
+    spec.restart_policy()
+        .set_default_zero(RestartPolicy::Always);
     spec.termination_grace_period_seconds().set_default(30);
-    spec.dns_policy().set_default_zero("ClusterFirst");
+    spec.dns_policy().set_default_zero(DnsPolicy::ClusterFirst);
     spec.security_context().create();
     spec.scheduler_name().set_default_zero("default-scheduler");
     service_account(spec);

@@ -4,64 +4,61 @@
 use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{items_mut, object_mut};
+use crate::catalog::label_selector::SelectorOperator;
+use crate::keyword::Keyword;
 
 /// Adds what the keys mean to the label selectors, so that schedulers need not know them. The
 /// labels of a pod may change later; its rules do not.
 pub(crate) fn resolve(pod: &mut Value) {
     let labels = typed::metadata(pod).labels().json().clone();
-    if let Some(spec) = object_mut(pod, "spec") {
-        for kind in ["podAffinity", "podAntiAffinity"] {
-            let Some(affinity) = spec
-                .get_mut("affinity")
-                .and_then(|affinity| affinity.get_mut(kind))
-            else {
-                continue;
-            };
-            items_mut(affinity, "requiredDuringSchedulingIgnoredDuringExecution")
-                .for_each(|term| add(term, &labels));
-            for preferred in items_mut(affinity, "preferredDuringSchedulingIgnoredDuringExecution")
-            {
-                preferred
-                    .get_mut("podAffinityTerm")
-                    .into_iter()
-                    .for_each(|term| add(term, &labels));
-            }
+    let mut pod = core_v1::Pod::edit(pod);
+    let mut spec = pod.spec().create();
+
+    let mut affinity = spec.affinity();
+    add_to_terms(affinity.pod_affinity(), &labels);
+    // Anti-affinity has the same fields.
+    if let Some(json) = affinity.pod_anti_affinity().json_mut() {
+        add_to_terms(core_v1::PodAffinity::edit(json), &labels);
+    }
+
+    for mut constraint in spec.topology_spread_constraints().iter_mut() {
+        // A spread constraint has a term's `matchLabelKeys` and selector, so it is edited as one.
+        if let Some(json) = constraint.json_mut() {
+            add(core_v1::PodAffinityTerm::edit(json), &labels);
         }
-        items_mut(spec, "topologySpreadConstraints")
-            .for_each(|constraint| add(constraint, &labels));
+    }
+}
+
+fn add_to_terms(mut affinity: core_v1::PodAffinitySetter<'_>, labels: &Value) {
+    let mut required = affinity.required_during_scheduling_ignored_during_execution();
+    for term in required.iter_mut() {
+        add(term, labels);
+    }
+
+    let mut preferred = affinity.preferred_during_scheduling_ignored_during_execution();
+    for mut weighted in preferred.iter_mut() {
+        add(weighted.pod_affinity_term(), labels);
     }
 }
 
 /// A rule without a selector stays one, because it matches no pod.
-fn add(rule: &mut Value, labels: &Value) {
+fn add(mut rule: core_v1::PodAffinityTermSetter<'_>, labels: &Value) {
     let mut requirements = Vec::new();
-    // A spread constraint has a term's `matchLabelKeys` and selector, so it is read as one.
-    let term = core_v1::PodAffinityTerm::of(rule);
+    let term = rule.view();
     for (keys, operator) in [
-        (term.match_label_keys(), "In"),
-        (term.mismatch_label_keys(), "NotIn"),
+        (term.match_label_keys(), SelectorOperator::In),
+        (term.mismatch_label_keys(), SelectorOperator::NotIn),
     ] {
         for key in keys {
             if let Some(value) = labels.get(key) {
+                let operator = operator.name();
                 requirements.push(json!({"key": key, "operator": operator, "values": [value]}));
             }
         }
     }
 
-    let Some(selector) = rule.get_mut("labelSelector").and_then(Value::as_object_mut) else {
-        return;
-    };
-    if requirements.is_empty() {
-        return;
-    }
-
-    match selector
-        .get_mut("matchExpressions")
-        .and_then(Value::as_array_mut)
-    {
-        Some(expressions) => expressions.append(&mut requirements),
-        None => drop(selector.insert("matchExpressions".to_owned(), requirements.into())),
+    for requirement in requirements {
+        rule.label_selector().match_expressions().push(requirement);
     }
 }
 

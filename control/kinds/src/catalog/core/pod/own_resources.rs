@@ -3,10 +3,11 @@
 //! They are derived from the containers, so they are set after admission has completed those, and
 //! again at a resize.
 
-use kontiki_schema::typed::core_v1;
+use std::collections::BTreeMap;
+
+use kontiki_schema::typed::{Setter, core_v1};
 use serde_json::Value;
 
-use crate::catalog::json_fields::{object_mut, set_default};
 use crate::catalog::pod_resources::{Amounts, Requirement, amounts, of_containers};
 
 /// A missing request is that of the containers, or else the limit. A missing limit is that of the
@@ -49,15 +50,20 @@ pub(super) fn complete(spec: &mut Value) {
     for (name, limit) in &limits {
         requests.entry(name.clone()).or_insert(*limit);
     }
-    add_missing(spec, "requests", &requests);
-    add_missing(spec, "limits", &limits);
+
+    let mut spec = core_v1::PodSpec::edit(spec);
+    add_missing(spec.resources().requests(), &requests);
+    add_missing(spec.resources().limits(), &limits);
 }
 
-fn add_missing(spec: &mut Value, list: &str, wanted: &Amounts) {
+fn add_missing(list: Setter<'_, BTreeMap<String, Value>>, wanted: &Amounts) {
+    if wanted.is_empty() {
+        return;
+    }
+
+    let mut list = list.create();
     for (name, amount) in wanted {
-        if let Some(present) = object_mut(&mut spec["resources"], list) {
-            set_default(present, name, amount.to_string());
-        }
+        list.entry(name).set_default(amount.to_string());
     }
 }
 

@@ -4,13 +4,12 @@ use kontiki_rules::quantity::Quantity;
 use kontiki_rules::resources::{Demand, QosClass};
 use kontiki_schema::typed::core_v1;
 
-pub(crate) fn class(spec: core_v1::PodSpec<'_>) -> &'static str {
+pub(crate) fn class(spec: core_v1::PodSpec<'_>) -> QosClass {
     let containers = spec.containers().iter().chain(spec.init_containers());
     QosClass::of(
         demand(spec.resources()),
         containers.map(|container| demand(container.resources())),
     )
-    .name()
 }
 
 fn demand(resources: core_v1::ResourceRequirements<'_>) -> Demand<i128> {
@@ -51,7 +50,7 @@ mod tests {
         ];
         for (spec, expected) in table {
             assert_eq!(
-                class(core_v1::PodSpec::of(&object(spec))),
+                class(core_v1::PodSpec::of(&object(spec))).name(),
                 expected,
                 "{spec}"
             );

@@ -5,10 +5,11 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Entries, core_v1};
 use serde_json::{Value, json};
 
+use super::types::{ContainerList, OperatingSystem, ResizeRestart, is_sidecar};
 use super::{is_mirror, own_resources, qos};
 use crate::catalog::json_fields::{first_set, items, items_mut, keep_field, same};
+use crate::keyword::Keyword;
 
-const LISTS: [&str; 2] = ["containers", "initContainers"];
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
 /// Takes from `sent` what a resize may change. Lists with other containers are taken as they are,
@@ -18,7 +19,7 @@ pub(super) fn replace(spec: &mut Value, sent: core_v1::PodSpec<'_>) {
     if sent.resources().is_present() {
         keep_field(spec, sent.json(), "resources");
     }
-    for list in LISTS {
+    for list in ContainerList::NAMES {
         let sent_list = items(sent.json(), &format!("/{list}"));
         if names(spec, list) != names(sent.json(), list) {
             keep_field(spec, sent.json(), list);
@@ -43,7 +44,7 @@ pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> V
     if is_mirror(old.json()) {
         return vec![FieldError::forbidden("[]", "static pods cannot be resized")];
     }
-    if old.spec().os().name() == "windows" {
+    if OperatingSystem::Windows.is(old.spec().os().name()) {
         return vec![FieldError::forbidden(
             "[]",
             "windows pods cannot be resized",
@@ -51,8 +52,8 @@ pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> V
     }
 
     let mut errors = Vec::new();
-    let class = first_set(old.status().qos_class(), qos::class(old.spec()));
-    if class != qos::class(new.spec()) {
+    let class = first_set(old.status().qos_class(), qos::class(old.spec()).name());
+    if class != qos::class(new.spec()).name() {
         errors.push(FieldError::invalid(
             "spec",
             &json!(class),
@@ -86,24 +87,14 @@ pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> V
         return errors;
     }
 
-    for (list, new, old) in [
-        (
-            "containers",
-            new.spec().containers(),
-            old.spec().containers(),
-        ),
-        (
-            "initContainers",
-            new.spec().init_containers(),
-            old.spec().init_containers(),
-        ),
-    ] {
-        for (index, (new, old)) in new.iter().zip(old).enumerate() {
+    for &list in ContainerList::ALL {
+        let pairs = list.of(new.spec()).iter().zip(list.of(old.spec()));
+        for (index, (new, old)) in pairs.enumerate() {
             container(
                 new,
                 old,
                 list,
-                &format!("spec.{list}[{index}]"),
+                &format!("spec.{}[{index}]", list.name()),
                 &mut errors,
             );
         }
@@ -124,7 +115,7 @@ fn is_supported(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> bool {
 /// Containers cannot be added, removed, renamed or reordered.
 fn order(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for list in LISTS {
+    for list in ContainerList::NAMES {
         let new = names(new, list);
         let old = names(old, list);
         if new.len() != old.len() {
@@ -181,13 +172,13 @@ fn fixed_amounts(spec: core_v1::PodSpec<'_>) -> Value {
 fn container(
     new: core_v1::Container<'_>,
     old: core_v1::Container<'_>,
-    list: &str,
+    list: ContainerList,
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
     errors.extend(removed(new.resources(), old.resources(), path, "resource"));
     if !same(&fixed(new.json()), &fixed(old.json())) {
-        errors.push(if list == "containers" {
+        errors.push(if list == ContainerList::Main {
             FieldError::forbidden("spec", "only cpu and memory resources are mutable")
         } else {
             FieldError::forbidden(
@@ -197,11 +188,11 @@ fn container(
         });
     }
 
-    let is_init = list == "initContainers" && new.restart_policy() != Some("Always");
+    let is_init = list == ContainerList::Init && !is_sidecar(new);
     let restarts = new
         .resize_policy()
         .iter()
-        .any(|policy| policy.restart_policy() == "RestartContainer");
+        .any(|policy| ResizeRestart::RestartContainer.is(policy.restart_policy()));
     if is_init && restarts && !same(new.json(), old.json()) {
         let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
         errors.push(FieldError::forbidden(path, detail));

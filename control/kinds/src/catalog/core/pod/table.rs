@@ -8,8 +8,11 @@ use std::collections::HashSet;
 use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
+use super::types::{PodConditionReason, PodConditionType, PodPhase, is_sidecar};
+use crate::catalog::condition::ConditionStatus;
 use crate::catalog::json_fields::{first_set, or_none};
 use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, age, age_cell, name_cell};
+use crate::keyword::Keyword;
 
 pub(crate) static COLUMNS: [Column; 9] = [
     NAME_COLUMN,
@@ -98,21 +101,22 @@ fn summarise(pod: core_v1::Pod<'_>) -> Summary {
         last_restart: String::new(),
     };
     let gated = |condition: core_v1::PodCondition<'_>| {
-        condition.type_() == "PodScheduled" && condition.reason() == "SchedulingGated"
+        PodConditionType::PodScheduled.is(condition.type_())
+            && PodConditionReason::SchedulingGated.is(condition.reason())
     };
     if pod.status().conditions().iter().any(gated) {
-        summary.reason = "SchedulingGated".to_owned();
+        summary.reason = PodConditionReason::SchedulingGated.into();
     }
 
     let initialising = add_init_containers(&mut summary, pod);
-    if !initialising || condition_is_true(pod, "Initialized") {
+    if !initialising || condition_is_true(pod, PodConditionType::Initialized.name()) {
         add_containers(&mut summary, pod);
     }
 
     if pod.metadata().deletion_timestamp().is_some() {
         if pod.status().reason() == "NodeLost" {
             summary.reason = "Unknown".to_owned();
-        } else if !matches!(phase, "Succeeded" | "Failed") {
+        } else if !PodPhase::parse(phase).is_some_and(PodPhase::is_terminal) {
             summary.reason = "Terminating".to_owned();
         }
     }
@@ -186,7 +190,7 @@ fn add_containers(summary: &mut Summary, pod: core_v1::Pod<'_>) {
     }
 
     if summary.reason == "Completed" && any_running {
-        let ready = condition_is_true(pod, "Ready");
+        let ready = condition_is_true(pod, PodConditionType::Ready.name());
         summary.reason = if ready { "Running" } else { "NotReady" }.to_owned();
     }
 }
@@ -211,16 +215,11 @@ fn count_restarts(summary: &mut Summary, status: core_v1::ContainerStatus<'_>) {
     }
 }
 
-/// Whether an init container is a sidecar.
-fn is_sidecar(container: core_v1::Container<'_>) -> bool {
-    container.restart_policy() == Some("Always")
-}
-
 fn condition_is_true(pod: core_v1::Pod<'_>, name: &str) -> bool {
     pod.status()
         .conditions()
         .iter()
-        .any(|c| c.type_() == name && c.status() == "True")
+        .any(|c| c.type_() == name && ConditionStatus::True.is(c.status()))
 }
 
 fn readiness_gates(pod: core_v1::Pod<'_>) -> String {

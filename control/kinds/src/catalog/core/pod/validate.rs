@@ -8,9 +8,11 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
+use super::types::{DnsPolicy, ResizeRestart, RestartPolicy, is_sidecar};
 use crate::catalog::field_rules::{IP_RULE, enumerated, labels};
 use crate::catalog::scheduling::priority_class::PREEMPTION_POLICIES;
 use crate::catalog::{checks, json_fields};
+use crate::keyword::Keyword;
 
 mod certificates;
 mod claims;
@@ -67,13 +69,13 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
     containers::containers(spec, path, &volume_names, errors);
     enumerated(
         spec.restart_policy(),
-        &["Always", "OnFailure", "Never"],
+        RestartPolicy::NAMES,
         format_args!("{path}.restartPolicy"),
         errors,
     );
     enumerated(
         spec.dns_policy(),
-        &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"],
+        DnsPolicy::NAMES,
         format_args!("{path}.dnsPolicy"),
         errors,
     );
@@ -180,9 +182,9 @@ pub(crate) fn pod_create(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
     }
 
     let init = pod.spec().init_containers().iter().enumerate();
-    for (container, spec) in init.filter(|(_, spec)| spec.restart_policy() != Some("Always")) {
+    for (container, spec) in init.filter(|(_, spec)| !is_sidecar(*spec)) {
         for (index, policy) in spec.resize_policy().iter().enumerate() {
-            if policy.restart_policy() == "RestartContainer" {
+            if ResizeRestart::RestartContainer.is(policy.restart_policy()) {
                 let path =
                     format!("spec.initContainers[{container}].resizePolicy[{index}].restartPolicy");
                 let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";

@@ -67,12 +67,10 @@ pub(crate) fn allocate(
             .unwrap_or_default()
             .ends_with("DualStack")
         {
-            let is_v6_first = spec.ip_families().first() == Some("IPv6");
-            let families = if is_v6_first {
-                ["IPv6", "IPv4"]
-            } else {
-                ["IPv4", "IPv6"]
-            };
+            let mut families = Family::BOTH.map(Family::name);
+            if spec.ip_families().first() == Some(Family::V6.name()) {
+                families.reverse();
+            }
             core_v1::Service::edit(service)
                 .spec()
                 .ip_families()
@@ -368,10 +366,17 @@ fn node_ports_of(spec: core_v1::ServiceSpec<'_>) -> impl Iterator<Item = i64> {
 
 /// Derives `clusterIPs` from `clusterIP`, or the other way round.
 pub(super) fn pair_cluster_ips(spec: &mut Value) {
-    let given = core_v1::ServiceSpec::of(spec);
+    let mut spec = core_v1::ServiceSpec::edit(spec);
+    let given = spec.view();
     match (given.cluster_ip(), given.cluster_ips().first()) {
-        ("", Some(first)) => spec["clusterIP"] = first.into(),
-        (address, None) if !address.is_empty() => spec["clusterIPs"] = json!([address]),
+        ("", Some(first)) => {
+            let first = first.to_owned();
+            spec.cluster_ip().set(first);
+        }
+        (address, None) if !address.is_empty() => {
+            let address = address.to_owned();
+            spec.cluster_ips().set_items([address]);
+        }
         _ => {}
     }
 }

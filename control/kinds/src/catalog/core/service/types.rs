@@ -2,41 +2,50 @@
 
 use kontiki_schema::typed::core_v1;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ServiceType {
-    ClusterIp,
-    NodePort,
-    LoadBalancer,
-    ExternalName,
-}
+use crate::keyword::{Keyword, keywords};
 
-impl ServiceType {
-    pub(super) fn of(spec: core_v1::ServiceSpec<'_>) -> Option<Self> {
-        match spec.type_() {
-            "ClusterIP" => Some(Self::ClusterIp),
-            "NodePort" => Some(Self::NodePort),
-            "LoadBalancer" => Some(Self::LoadBalancer),
-            "ExternalName" => Some(Self::ExternalName),
-            _ => None,
-        }
+keywords! {
+    pub(crate) enum ServiceType {
+        ClusterIp = "ClusterIP",
+        ExternalName,
+        LoadBalancer,
+        NodePort,
+    }
+
+    pub(super) enum FamilyPolicy {
+        PreferDual = "PreferDualStack",
+        RequireDual = "RequireDualStack",
+        Single = "SingleStack",
+    }
+
+    pub(super) enum SessionAffinity {
+        ClientIp = "ClientIP",
+        None,
+    }
+
+    /// Whether traffic may go to pods on other nodes.
+    pub(super) enum TrafficPolicy {
+        Cluster,
+        Local,
+    }
+
+    pub(super) enum TrafficDistribution {
+        /// The deprecated name of `PreferSameZone`.
+        Close = "PreferClose",
+        SameZone = "PreferSameZone",
+        SameNode = "PreferSameNode",
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FamilyPolicy {
-    Single,
-    PreferDual,
-    RequireDual,
+impl ServiceType {
+    pub(crate) fn of(spec: core_v1::ServiceSpec<'_>) -> Option<Self> {
+        Self::parse(spec.type_())
+    }
 }
 
 impl FamilyPolicy {
     pub(super) fn of(spec: core_v1::ServiceSpec<'_>) -> Option<Self> {
-        match spec.ip_family_policy()? {
-            "SingleStack" => Some(Self::Single),
-            "PreferDualStack" => Some(Self::PreferDual),
-            "RequireDualStack" => Some(Self::RequireDual),
-            _ => None,
-        }
+        Self::parse(spec.ip_family_policy())
     }
 }
 
@@ -57,7 +66,7 @@ pub(super) fn is_single_stack(spec: core_v1::ServiceSpec<'_>) -> bool {
 }
 
 pub(super) fn has_health_port(spec: core_v1::ServiceSpec<'_>) -> bool {
-    is_load_balancer(spec) && spec.external_traffic_policy() == "Local"
+    is_load_balancer(spec) && TrafficPolicy::Local.is(spec.external_traffic_policy())
 }
 
 /// Whether node ports are given only to the ports that ask for one.

@@ -9,11 +9,15 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
-use super::types::{has_health_port, is_external_name, is_headless, is_load_balancer};
+use super::types::{
+    FamilyPolicy, ServiceType, SessionAffinity, TrafficDistribution, TrafficPolicy,
+    has_health_port, is_external_name, is_headless, is_load_balancer,
+};
 use super::{is_external, needs_cluster_ip, needs_node_port};
 use crate::catalog::core::node::{CIDR_RULE, is_cidr};
 use crate::catalog::field_rules::{IP_RULE, enumerated, labels, port_error};
 use crate::catalog::{addresses, checks};
+use crate::keyword::Keyword;
 
 const AFFINITY_S_MAX: i64 = 86_400;
 
@@ -42,25 +46,19 @@ pub(super) fn service(service: core_v1::Service<'_>) -> Vec<FieldError> {
     labels(spec.selector(), "spec.selector", &mut errors);
     enumerated(
         spec.session_affinity(),
-        &["ClientIP", "None"],
+        SessionAffinity::NAMES,
         "spec.sessionAffinity",
         &mut errors,
     );
-    enumerated(
-        spec.type_(),
-        &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"],
-        "spec.type",
-        &mut errors,
-    );
+    enumerated(spec.type_(), ServiceType::NAMES, "spec.type", &mut errors);
 
     cluster_ips(spec, &mut errors);
     families(spec, &mut errors);
     load_balancer(spec, &mut errors);
     affinity(spec, &mut errors);
-    let distributions = ["PreferClose", "PreferSameZone", "PreferSameNode"];
     checks::optional_one_of(
         spec.traffic_distribution(),
-        &distributions,
+        TrafficDistribution::NAMES,
         "spec.trafficDistribution",
         &mut errors,
     );
@@ -75,11 +73,11 @@ pub(super) fn service(service: core_v1::Service<'_>) -> Vec<FieldError> {
         }
     }
 
-    let policies = ["Cluster", "Local"];
+    let policies = TrafficPolicy::NAMES;
     let path = "spec.externalTrafficPolicy";
     match spec.external_traffic_policy() {
         "" => {}
-        policy if is_external(spec) => checks::one_of(policy, &policies, path, &mut errors),
+        policy if is_external(spec) => checks::one_of(policy, policies, path, &mut errors),
         policy => {
             let detail = "may only be set for externally-accessible services";
             errors.push(FieldError::invalid(path, &json!(policy), detail));
@@ -87,7 +85,7 @@ pub(super) fn service(service: core_v1::Service<'_>) -> Vec<FieldError> {
     }
     checks::optional_one_of(
         spec.internal_traffic_policy(),
-        &policies,
+        policies,
         "spec.internalTrafficPolicy",
         &mut errors,
     );
@@ -141,10 +139,9 @@ fn families(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
         }
     }
 
-    let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
     checks::optional_one_of(
         spec.ip_family_policy(),
-        &policies,
+        FamilyPolicy::NAMES,
         "spec.ipFamilyPolicy",
         errors,
     );
@@ -196,7 +193,7 @@ fn load_balancer(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
 
 fn affinity(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
     if let Some(seconds) = spec.session_affinity_config().client_ip().timeout_seconds()
-        && spec.session_affinity() == "ClientIP"
+        && SessionAffinity::ClientIp.is(spec.session_affinity())
         && !(1..=AFFINITY_S_MAX).contains(&seconds)
     {
         let detail = format!("must be greater than 0 and less than {AFFINITY_S_MAX}");
@@ -249,7 +246,7 @@ pub(super) fn warnings(service: core_v1::Service<'_>) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if spec.traffic_distribution() == Some("PreferClose") {
+    if TrafficDistribution::Close.is(spec.traffic_distribution()) {
         warnings.push(
             r#"spec.trafficDistribution: "PreferClose" is deprecated; use "PreferSameZone""#
                 .to_owned(),

@@ -7,10 +7,22 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, core_v1};
 use serde_json::json;
 
+use super::probes::ProbeKind;
 use super::{environment, probes, resources, security, volumes};
 use crate::catalog::checks;
+use crate::catalog::core::pod::types::{ContainerList, is_sidecar};
 use crate::catalog::field_rules::{enumerated, port_error, required};
+use crate::keyword::{Keyword, keywords};
 use crate::limits;
+
+keywords! {
+    /// In which directions the mounts below a volume are passed on.
+    enum MountPropagation {
+        Bidirectional,
+        HostToContainer,
+        None,
+    }
+}
 
 /// Validates all containers of the pod spec at `path`.
 pub(super) fn containers(
@@ -19,16 +31,14 @@ pub(super) fn containers(
     volume_names: &HashSet<&str>,
     errors: &mut Vec<FieldError>,
 ) {
-    let init = spec.init_containers();
-    let main = spec.containers();
     let mut seen = HashSet::new();
-    if main.is_empty() {
+    if spec.containers().is_empty() {
         errors.push(FieldError::required(format!("{path}.containers"), ""));
     }
 
-    for (list, items) in [("containers", main), ("initContainers", init)] {
-        for (index, item) in items.iter().enumerate() {
-            let path = format!("{path}.{list}[{index}]");
+    for &list in ContainerList::ALL {
+        for (index, item) in list.of(spec).iter().enumerate() {
+            let path = format!("{path}.{}[{index}]", list.name());
             container(item, &path, volume_names, errors);
             probes::hooks(spec, item, &path, errors);
             security::proc_mount(spec, item, &path, errors);
@@ -39,7 +49,7 @@ pub(super) fn containers(
                 errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
             }
             restart_rules(item, &path, errors);
-            if list == "initContainers" {
+            if list == ContainerList::Init {
                 init_rules(item, &path, errors);
             }
         }
@@ -164,12 +174,12 @@ fn container(
         errors,
     );
 
-    for (field, probe) in [
-        ("livenessProbe", container.liveness_probe()),
-        ("readinessProbe", container.readiness_probe()),
-        ("startupProbe", container.startup_probe()),
+    for (kind, probe) in [
+        (ProbeKind::Liveness, container.liveness_probe()),
+        (ProbeKind::Readiness, container.readiness_probe()),
+        (ProbeKind::Startup, container.startup_probe()),
     ] {
-        probes::probe(probe, field, &format!("{path}.{field}"), errors);
+        probes::probe(probe, kind, &format!("{path}.{}", kind.name()), errors);
     }
 }
 
@@ -216,7 +226,7 @@ fn restart_rules(container: core_v1::Container<'_>, path: &str, errors: &mut Vec
 
 /// Only sidecars run long enough for probes and hooks.
 fn init_rules(container: core_v1::Container<'_>, path: &str, errors: &mut Vec<FieldError>) {
-    if container.restart_policy() == Some("Always") {
+    if is_sidecar(container) {
         return;
     }
 
@@ -352,12 +362,13 @@ fn submounts(
 ) {
     checks::optional_one_of(
         mount.mount_propagation(),
-        &["Bidirectional", "HostToContainer", "None"],
+        MountPropagation::NAMES,
         format_args!("{path}.mountPropagation"),
         errors,
     );
-    let propagation = mount.mount_propagation().unwrap_or("None");
-    if propagation == "Bidirectional" && !container.security_context().privileged().unwrap_or(false)
+    let propagation = mount.mount_propagation();
+    if MountPropagation::Bidirectional.is(propagation)
+        && !container.security_context().privileged().unwrap_or(false)
     {
         let detail = "Bidirectional mount propagation is available only to privileged containers";
         errors.push(FieldError::forbidden(
@@ -386,7 +397,7 @@ fn submounts(
             "may only be specified when readOnly is true",
         ));
     }
-    if propagation != "None" {
+    if propagation.is_some_and(|given| !MountPropagation::None.is(given)) {
         errors.push(FieldError::forbidden(
             path,
             "may only be specified when mountPropagation is None or not specified",

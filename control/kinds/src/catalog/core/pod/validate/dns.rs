@@ -5,8 +5,10 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
 use serde_json::json;
 
+use crate::catalog::core::pod::types::DnsPolicy;
 use crate::catalog::field_rules::IP_RULE;
 use crate::catalog::{addresses, checks};
+use crate::keyword::Keyword;
 
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
@@ -32,12 +34,13 @@ pub(super) fn resolution(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Ve
 fn config(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
     let servers = spec.dns_config().nameservers().to_vec();
     let searches = spec.dns_config().searches().to_vec();
-    if spec.dns_policy() == "None" && !spec.dns_config().is_present() {
+    let is_required = DnsPolicy::None.is(spec.dns_policy());
+    if is_required && !spec.dns_config().is_present() {
         errors.push(FieldError::required(
             path,
             "must provide `dnsConfig` when `dnsPolicy` is None",
         ));
-    } else if spec.dns_policy() == "None" && servers.is_empty() {
+    } else if is_required && servers.is_empty() {
         let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         errors.push(FieldError::required(format!("{path}.nameservers"), detail));
     }

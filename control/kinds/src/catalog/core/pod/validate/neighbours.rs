@@ -9,6 +9,7 @@ use serde_json::json;
 
 use crate::catalog::checks;
 use crate::catalog::label_selector;
+use crate::keyword::{Keyword, keywords};
 
 /// Validates `podAffinity` or `podAntiAffinity`, which is at `path`.
 pub(super) fn pod_affinity(
@@ -79,6 +80,14 @@ fn term(term: core_v1::PodAffinityTerm<'_>, path: &str, errors: &mut Vec<FieldEr
     }
 }
 
+keywords! {
+    /// What the scheduler does with a pod that breaks a spread constraint.
+    enum UnsatisfiableAction {
+        DoNotSchedule,
+        ScheduleAnyway,
+    }
+}
+
 /// Validates topology spread constraints.
 pub(super) fn spreading(
     constraints: Items<'_, core_v1::TopologySpreadConstraint<'_>>,
@@ -108,10 +117,9 @@ pub(super) fn spreading(
             ));
         }
 
-        let actions = ["DoNotSchedule", "ScheduleAnyway"];
         checks::one_of(
             action,
-            &actions,
+            UnsatisfiableAction::NAMES,
             format_args!("{path}.whenUnsatisfiable"),
             errors,
         );
@@ -125,7 +133,7 @@ pub(super) fn spreading(
 
         if let Some(least) = constraint.min_domains() {
             errors.extend(positive("minDomains", least));
-            if action != "DoNotSchedule" {
+            if !UnsatisfiableAction::DoNotSchedule.is(action) {
                 let detail = format!(
                     "can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}"
                 );

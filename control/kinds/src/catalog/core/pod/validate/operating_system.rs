@@ -6,7 +6,9 @@ use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::checks;
+use crate::catalog::core::pod::types::OperatingSystem;
 use crate::catalog::json_fields::items;
+use crate::keyword::Keyword;
 
 /// What Windows lacks, of the security context of a pod.
 const LINUX_POD_FIELDS: [&str; 11] = [
@@ -58,9 +60,10 @@ pub(super) fn pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Field
     if !spec.os().is_present() {
         return;
     }
-    match spec.os().name() {
-        "" => errors.push(FieldError::required(format!("{path}.os.name"), "")),
-        "linux" => {
+    let name = spec.os().name();
+    match OperatingSystem::parse(name) {
+        None if name.is_empty() => errors.push(FieldError::required(format!("{path}.os.name"), "")),
+        Some(OperatingSystem::Linux) => {
             for (context, path) in all() {
                 forbid(
                     context,
@@ -71,7 +74,7 @@ pub(super) fn pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Field
                 );
             }
         }
-        "windows" => {
+        Some(OperatingSystem::Windows) => {
             let detail = "cannot be set for a windows pod";
             forbid(own.0, &LINUX_POD_FIELDS, &own.1, detail, errors);
             forbid(spec.json(), &LINUX_SPEC_FIELDS, path, detail, errors);
@@ -79,10 +82,10 @@ pub(super) fn pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Field
                 forbid(context, &LINUX_CONTAINER_FIELDS, path, detail, errors);
             }
         }
-        other => errors.push(FieldError::not_supported(
+        None => errors.push(FieldError::not_supported(
             format!("{path}.os"),
-            other,
-            &["linux", "windows"],
+            name,
+            OperatingSystem::NAMES,
         )),
     }
 }

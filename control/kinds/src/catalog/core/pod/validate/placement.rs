@@ -6,8 +6,9 @@ use kontiki_schema::typed::{Items, core_v1};
 use serde_json::json;
 
 use crate::catalog::checks;
-
-const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
+use crate::catalog::core::node::TaintEffect;
+use crate::catalog::core::pod::types::TolerationOperator;
+use crate::keyword::Keyword;
 
 /// Validates the tolerations at `path`.
 pub(crate) fn tolerations(
@@ -29,7 +30,7 @@ fn toleration(toleration: core_v1::Toleration<'_>, path: &str, errors: &mut Vec<
     if !key.is_empty() {
         checks::named(names::qualified_name, key, format!("{path}.key"), errors);
     }
-    if key.is_empty() && operator != "Exists" {
+    if key.is_empty() && !TolerationOperator::Exists.is(operator) {
         let detail = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
         errors.push(FieldError::invalid(
             format!("{path}.operator"),
@@ -37,7 +38,7 @@ fn toleration(toleration: core_v1::Toleration<'_>, path: &str, errors: &mut Vec<
             detail,
         ));
     }
-    if toleration.toleration_seconds().is_some() && effect != "NoExecute" {
+    if toleration.toleration_seconds().is_some() && !TaintEffect::NoExecute.is(effect) {
         let detail = "effect must be 'NoExecute' when `tolerationSeconds` is set";
         errors.push(FieldError::invalid(
             format!("{path}.effect"),
@@ -46,16 +47,21 @@ fn toleration(toleration: core_v1::Toleration<'_>, path: &str, errors: &mut Vec<
         ));
     }
 
+    let known = if operator.is_empty() {
+        Some(TolerationOperator::Equal)
+    } else {
+        TolerationOperator::parse(operator)
+    };
     // Upstream reports a bad value under `operator`.
-    match operator {
-        "" | "Equal" => checks::named(
+    match known {
+        Some(TolerationOperator::Equal) => checks::named(
             names::label_value,
             value,
             format!("{path}.operator"),
             errors,
         ),
-        "Exists" if value.is_empty() => {}
-        "Exists" => {
+        Some(TolerationOperator::Exists) if value.is_empty() => {}
+        Some(TolerationOperator::Exists) => {
             let detail = "value must be empty when `operator` is 'Exists'";
             errors.push(FieldError::invalid(
                 format!("{path}.operator"),
@@ -63,18 +69,18 @@ fn toleration(toleration: core_v1::Toleration<'_>, path: &str, errors: &mut Vec<
                 detail,
             ));
         }
-        other => errors.push(FieldError::not_supported(
+        None => errors.push(FieldError::not_supported(
             format!("{path}.operator"),
-            other,
-            &["Equal", "Exists"],
+            operator,
+            TolerationOperator::NAMES,
         )),
     }
 
-    if !effect.is_empty() && !EFFECTS.contains(&effect) {
+    if !effect.is_empty() && TaintEffect::parse(effect).is_none() {
         errors.push(FieldError::not_supported(
             format!("{path}.effect"),
             effect,
-            &EFFECTS,
+            TaintEffect::NAMES,
         ));
     }
 }

@@ -7,11 +7,21 @@ use serde_json::{Value, json};
 
 use crate::catalog::checks;
 use crate::catalog::field_rules::{enumerated, none_negative, port_error, required};
+use crate::keyword::keywords;
+
+keywords! {
+    /// The probes of a container, by their fields.
+    pub(super) enum ProbeKind {
+        Liveness = "livenessProbe",
+        Readiness = "readinessProbe",
+        Startup = "startupProbe",
+    }
+}
 
 /// Validates a probe, if there is one.
 pub(super) fn probe(
     probe: core_v1::Probe<'_>,
-    kind: &str,
+    kind: ProbeKind,
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
@@ -36,7 +46,7 @@ pub(super) fn probe(
     none_negative(numbers, path, errors);
 
     let number = probe.success_threshold();
-    if kind != "readinessProbe" && number != 1 {
+    if kind != ProbeKind::Readiness && number != 1 {
         errors.push(FieldError::invalid(
             format!("{path}.successThreshold"),
             &json!(number),

@@ -8,8 +8,10 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, core_v1};
 use serde_json::json;
 
+use crate::catalog::core::pod::types::{ResizeRestart, RestartPolicy};
 use crate::catalog::core::resource_names;
 use crate::catalog::pod_resources::{Requirement, amounts, of_containers};
+use crate::keyword::Keyword;
 
 /// Validates the `resources` of a container.
 pub(super) fn requirements(
@@ -144,7 +146,7 @@ pub(super) fn resize_policies(
     errors: &mut Vec<FieldError>,
 ) {
     let path = format!("{path}.resizePolicy");
-    let never_restarts = spec.restart_policy() == "Never";
+    let never_restarts = RestartPolicy::Never.is(spec.restart_policy());
     let mut seen = HashSet::new();
     for (index, policy) in container.resize_policy().iter().enumerate() {
         let resource = policy.resource_name();
@@ -157,16 +159,16 @@ pub(super) fn resize_policies(
 
         let restart = policy.restart_policy();
         for (value, known) in [
-            (resource, ["cpu", "memory"]),
-            (restart, ["NotRequired", "RestartContainer"]),
+            (resource, ["cpu", "memory"].as_slice()),
+            (restart, ResizeRestart::NAMES),
         ] {
             if value.is_empty() {
                 errors.push(FieldError::required(path.as_str(), ""));
             } else if !known.contains(&value) {
-                errors.push(FieldError::not_supported(path.as_str(), value, &known));
+                errors.push(FieldError::not_supported(path.as_str(), value, known));
             }
         }
-        if never_restarts && restart != "NotRequired" {
+        if never_restarts && !ResizeRestart::NotRequired.is(restart) {
             let detail = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
             errors.push(FieldError::invalid(path.as_str(), &json!(restart), detail));
         }

@@ -8,9 +8,20 @@ use serde_json::{Value, json};
 
 use super::volumes::relative_path;
 use crate::catalog::checks;
+use crate::catalog::core::pod::types::ProfileType;
 use crate::catalog::field_rules::required;
+use crate::keyword::Keyword;
 
 const SYSCTL_NAME_MAX: usize = 253;
+
+/// A seccomp or an AppArmor profile, which have the same fields.
+struct Profile<'a> {
+    field: &'static str,
+    /// How messages name it.
+    word: &'static str,
+    kind: &'a str,
+    file: Option<&'a str>,
+}
 
 /// Validates the security context of a pod, which is at `path`.
 pub(super) fn pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
@@ -165,51 +176,57 @@ fn profiles(
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let seccomp = seccomp.present().map(|given| {
-        (
-            "seccompProfile",
-            "seccomp",
-            given.type_(),
-            given.localhost_profile(),
-        )
-    });
-    let app_armor = app_armor.present().map(|given| {
-        (
-            "appArmorProfile",
-            "AppArmor",
-            given.type_(),
-            given.localhost_profile(),
-        )
-    });
-
-    for (field, word, kind, file) in seccomp.into_iter().chain(app_armor) {
-        let path = format!("{path}.{field}");
-        let has_file = file.is_some();
-        match kind {
-            "" => errors.push(FieldError::required(
-                format!("{path}.type"),
-                &format!("type is required when {field} is set"),
-            )),
-            kind => checks::one_of(
-                kind,
-                &["Localhost", "RuntimeDefault", "Unconfined"],
-                format!("{path}.type"),
+    if seccomp.is_present() {
+        let given = Profile {
+            field: "seccompProfile",
+            word: "seccomp",
+            kind: seccomp.type_(),
+            file: seccomp.localhost_profile(),
+        };
+        profile(&given, path, errors);
+        if let Some(file) = given.file.filter(|_| ProfileType::Localhost.is(given.kind)) {
+            relative_path(
+                file,
+                format_args!("{path}.seccompProfile.localhostProfile"),
                 errors,
-            ),
+            );
         }
+    }
 
-        let path = format!("{path}.localhostProfile");
-        if kind == "Localhost" && !has_file {
-            errors.push(FieldError::required(
-                path,
-                &format!("must be set when {word} type is Localhost"),
-            ));
-        } else if kind != "Localhost" && has_file {
-            let detail = format!("can only be set when {word} type is Localhost");
-            errors.push(FieldError::invalid(path, &json!(file), &detail));
-        } else if field == "seccompProfile" {
-            relative_path(file.unwrap_or_default(), path, errors);
-        }
+    if app_armor.is_present() {
+        let given = Profile {
+            field: "appArmorProfile",
+            word: "AppArmor",
+            kind: app_armor.type_(),
+            file: app_armor.localhost_profile(),
+        };
+        profile(&given, path, errors);
+    }
+}
+
+fn profile(profile: &Profile<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let Profile {
+        field,
+        word,
+        kind,
+        file,
+    } = *profile;
+    let path = format!("{path}.{field}");
+    if kind.is_empty() {
+        let detail = format!("type is required when {field} is set");
+        errors.push(FieldError::required(format!("{path}.type"), &detail));
+    } else {
+        checks::one_of(kind, ProfileType::NAMES, format!("{path}.type"), errors);
+    }
+
+    let path = format!("{path}.localhostProfile");
+    let is_local = ProfileType::Localhost.is(kind);
+    if is_local && file.is_none() {
+        let detail = format!("must be set when {word} type is Localhost");
+        errors.push(FieldError::required(path, &detail));
+    } else if !is_local && file.is_some() {
+        let detail = format!("can only be set when {word} type is Localhost");
+        errors.push(FieldError::invalid(path, &json!(file), &detail));
     }
 }
 
