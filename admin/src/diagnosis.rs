@@ -23,6 +23,7 @@ use std::fmt;
 
 use k8s_openapi::jiff::Timestamp;
 use kontiki_control::history::{Change, Verb};
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_rules::text::escaped;
 use serde::Serialize;
 
@@ -214,8 +215,9 @@ impl Trouble {
 
 impl Finding {
     fn concerns(&self, object: &Name) -> bool {
-        let is_within =
-            object.kind == "Namespace" && object.name == self.object.namespace && !self.is_quiet;
+        let is_within = KindName::Namespace.is(&object.kind)
+            && object.name == self.object.namespace
+            && !self.is_quiet;
         self.object == *object || self.affected.contains(object) || is_within
     }
 
@@ -278,7 +280,7 @@ impl Finding {
     pub fn text(&self, now: Timestamp) -> String {
         let pods = match &self.pods[..] {
             [] => String::new(),
-            _ if self.object.kind == "Pod" => String::new(),
+            _ if KindName::Pod.is(&self.object.kind) => String::new(),
             [pod] => format!(" (pod {pod})"),
             [pod, ..] => format!(" ({} pods, first {pod})", self.pods.len()),
         };

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use kontiki_encodings::invalid::Invalid;
 use kontiki_encodings::yaml;
+use kontiki_rules::keywords::{Keyword, KindName};
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use kube::core::{GroupVersion, GroupVersionKind};
 use kube::discovery::{Scope, pinned_kind};
@@ -176,7 +177,7 @@ impl Object {
             .await
         {
             Ok(_) => Ok(()),
-            Err(kube::Error::Api(status)) if self.kind.kind == "Secret" => Err(
+            Err(kube::Error::Api(status)) if KindName::Secret.is(&self.kind.kind) => Err(
                 kontiki_control::secrets::redacted(&status.message, &[&self.value]),
             ),
             Err(kube::Error::Api(status)) => Err(status.message),

@@ -41,4 +41,3 @@ pub mod secrets;
 pub mod server;
 pub mod storage;
 mod tasks;
-mod views;

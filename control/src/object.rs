@@ -2,12 +2,11 @@
 
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::catalog::json_fields::set_meta;
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_schema::typed::Items;
 use kontiki_schema::typed::meta_v1::{ObjectMeta, ObjectMetaSetter};
+use kontiki_schema::views;
 use serde_json::Value;
-
-use crate::known::KindName;
-use crate::views::views;
 
 views! {
     /// An object of any kind. Its name, uid and version stay JSON, for the answers that repeat

@@ -21,6 +21,7 @@ mod tool;
 use futures::future::BoxFuture;
 use kontiki_informers::resource::Resource;
 use kontiki_kinds::catalog::json_fields::text;
+use kontiki_rules::keywords::KindName;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
 use kube::Client;
@@ -33,7 +34,6 @@ use self::sandbox::{Sandbox, built_in};
 use self::simulation::Simulation;
 pub use self::tool::Tool;
 use crate::history::delta::{essence, mask};
-use crate::known::KindName;
 use crate::object::AnyObject;
 use crate::secrets;
 

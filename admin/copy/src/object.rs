@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -331,7 +332,7 @@ impl Object {
 
     pub(crate) fn has_condition(&self, condition: &str) -> bool {
         let mut conditions = self.read_items::<Condition>("/status/conditions");
-        conditions.any(|it| it.name == condition && it.status == "True")
+        conditions.any(|it| it.name == condition && ConditionStatus::True.is(it.status))
     }
 
     /// Whether the object is an earlier or the current revision of a built-in workload.

@@ -6,6 +6,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, OwnerReference};
+use kontiki_rules::keywords::{ClaimPhase, Keyword};
 
 use crate::clusters::{Outlook, Source, Target};
 use crate::difference::{Change, Reason};
@@ -217,7 +218,7 @@ impl Decisions {
 }
 
 fn is_pending(claim: &Object) -> bool {
-    claim.text("/status/phase") != Some("Bound")
+    !ClaimPhase::Bound.is(claim.text("/status/phase"))
 }
 
 /// Returns `None` if the target's object, `present`, needs no write.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_rules::keywords::{Keyword, KindName};
 use serde::Deserialize;
 
 use crate::clusters::{Outlook, Source, Target};
@@ -165,7 +166,7 @@ fn exclusion(object: &Object, source: &Source) -> Option<Reason> {
 /// Whether a part of one of k3s' add-ons is of use without the add-on's pods.
 fn may_be_needed(object: &Object) -> bool {
     matches!(object.kind(), Kind::Definition | Kind::IngressClass)
-        || object.resource.kind == "RuntimeClass"
+        || KindName::RuntimeClass.is(&object.resource.kind)
 }
 
 fn in_namespace(namespace: &str, source: &Source) -> Verdict {

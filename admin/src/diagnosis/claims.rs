@@ -1,5 +1,6 @@
 //! Why a claim has no volume, or no room in it.
 
+use kontiki_rules::keywords::{BindingMode, ClaimPhase, ConditionStatus, Keyword, VolumePhase};
 use kontiki_rules::volumes::VOLUME_FULL;
 use kontiki_schema::typed::{core_v1, storage_v1};
 use serde_json::Value;
@@ -26,7 +27,7 @@ fn full(claim: &Value) -> Option<Trouble> {
         .conditions();
     let full = conditions
         .iter()
-        .find(|it| it.type_() == VOLUME_FULL && it.status() == "True")?;
+        .find(|it| it.type_() == VOLUME_FULL && ConditionStatus::True.is(it.status()))?;
     Some(Trouble::new(Cause::Quota, full.message()))
 }
 
@@ -37,7 +38,7 @@ pub(super) fn used_by(pod: core_v1::Pod<'_>) -> impl Iterator<Item = &str> {
 
 pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
     let claim = core_v1::PersistentVolumeClaim::of(json);
-    if claim.status().phase() == "Bound" || is_deleted(json) {
+    if ClaimPhase::Bound.is(claim.status().phase()) || is_deleted(json) {
         return None;
     }
 
@@ -61,7 +62,8 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
         .all(Kind::PersistentVolume)
         .map(core_v1::PersistentVolume::of)
         .any(|offer| {
-            offer.spec().storage_class_name() == class && offer.status().phase() == "Available"
+            offer.spec().storage_class_name() == class
+                && VolumePhase::Available.is(offer.status().phase())
         });
     if let Some(trouble) = absent(Kind::PersistentVolume, volume) {
         return Some(trouble);
@@ -76,8 +78,8 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
     let class = snapshot
         .get(Kind::StorageClass, "", class)
         .map(storage_v1::StorageClass::of);
-    let waits_for_pod =
-        class.is_some_and(|class| class.volume_binding_mode() == Some("WaitForFirstConsumer"));
+    let waits_for_pod = class
+        .is_some_and(|class| BindingMode::WaitForFirstConsumer.is(class.volume_binding_mode()));
     // An Event outlives its cause.
     let is_outdated = |message: &str| class.is_some() && message.starts_with("storageclass");
     if let Some(why) = snapshot.warning(json, |event| !is_outdated(event.message())) {

@@ -2,6 +2,7 @@
 
 use k8s_openapi::jiff::SignedDuration;
 use kontiki_control::history::{Change, Verb, Write};
+use kontiki_rules::keywords::{Keyword, KindName};
 use serde_json::Value;
 
 use super::{Finding, Name};
@@ -72,7 +73,7 @@ impl Suspect {
 }
 
 fn has_left(selector: &Value, write: &Write) -> bool {
-    let pointer = if write.kind == "Pod" {
+    let pointer = if KindName::Pod.is(&write.kind) {
         "/metadata/labels"
     } else {
         "/spec/template/metadata/labels"

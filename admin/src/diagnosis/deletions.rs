@@ -1,5 +1,6 @@
 //! Why a deleted object is still there.
 
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
 
@@ -54,7 +55,7 @@ fn finding(snapshot: &Snapshot, object: &Value) -> Option<Finding> {
     let why = match (user, remaining, &finalizers[..]) {
         (Some(pod), ..) => format!("the pod {} still uses it", typed::metadata(pod).name()),
         (_, Some(remaining), _) => remaining.message().to_owned(),
-        (_, _, []) if name.kind == "Pod" => format!(
+        (_, _, []) if KindName::Pod.is(&name.kind) => format!(
             "its node {} has not reported its end",
             core_v1::Pod::of(object).spec().node_name()
         ),

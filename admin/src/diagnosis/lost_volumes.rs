@@ -1,5 +1,6 @@
 //! A pod that cannot run because its data is on a node that is down or gone.
 
+use kontiki_rules::keywords::{Keyword, SelectorOperator};
 use kontiki_rules::local_volumes::HOSTNAME;
 use kontiki_schema::typed::{self, core_v1};
 
@@ -48,7 +49,8 @@ fn only_host<'a>(snapshot: &'a Snapshot, namespace: &str, claim: &str) -> Option
 
     let term = only(affinity.required().node_selector_terms().iter())?;
     let mut expressions = term.match_expressions().iter();
-    let hosts = expressions.find(|it| it.key() == HOSTNAME && it.operator() == "In")?;
+    let hosts =
+        expressions.find(|it| it.key() == HOSTNAME && SelectorOperator::In.is(it.operator()))?;
     only(hosts.values().iter())
 }
 

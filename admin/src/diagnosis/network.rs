@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use kontiki_rules::keywords::{FailurePolicy, Keyword, ServiceType};
 use kontiki_schema::typed::{self, admissionregistration_v1, apps_v1, core_v1, networking_v1};
 use serde_json::Value;
 
@@ -76,8 +77,8 @@ pub(super) fn add_findings(snapshot: &Snapshot, findings: &mut Vec<Finding>) {
         .into_iter()
         .flat_map(|kind| snapshot.all(kind))
     {
-        let mut blocking =
-            webhooks(configuration).filter(|webhook| webhook.failure_policy() == Some("Fail"));
+        let mut blocking = webhooks(configuration)
+            .filter(|webhook| FailurePolicy::Fail.is(webhook.failure_policy()));
         let trouble = blocking.find_map(|webhook| {
             let (why, suspects) = outage(snapshot, &labelled, configuration, webhook);
             let sentence = format!(
@@ -152,7 +153,9 @@ fn template(object: &Value) -> core_v1::PodTemplateSpec<'_> {
 fn of_service(snapshot: &Snapshot, json: &Value, selected: &[&Value]) -> Option<Finding> {
     let spec = core_v1::Service::of(json).spec();
     let name = name_of(json);
-    if spec.selector().is_empty() || spec.type_() == "ExternalName" || !snapshot.has_read(Kind::Pod)
+    if spec.selector().is_empty()
+        || ServiceType::ExternalName.is(spec.type_())
+        || !snapshot.has_read(Kind::Pod)
     {
         return None;
     }
@@ -254,7 +257,7 @@ fn ingress_trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
             port.port() == wanted.number()
                 || (!wanted.name().is_empty() && port.name() == wanted.name())
         };
-        if spec.type_() == "ExternalName" || spec.ports().iter().any(is_it) {
+        if ServiceType::ExternalName.is(spec.type_()) || spec.ports().iter().any(is_it) {
             return None;
         }
 

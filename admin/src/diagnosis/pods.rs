@@ -2,12 +2,13 @@
 
 use k8s_openapi::jiff::Timestamp;
 use kontiki_control::history::Verb;
+use kontiki_rules::keywords::{ContainerReason, Keyword, PodConditionReason, RestartPolicy};
 use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
 
 use super::culprit::Suspect;
 use super::kind::Kind;
-use super::snapshot::{Snapshot, condition, is_deleted, last_seen, quoted_after, time};
+use super::snapshot::{Snapshot, Warning, condition, is_deleted, last_seen, quoted_after, time};
 use super::{Cause, Name, Trouble, claims, lost_volumes};
 use crate::text::age;
 
@@ -176,7 +177,7 @@ fn unmounted(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trouble> {
             && (!is_new || snapshot.now.as_second() - seen.as_second() < MOUNT_MEMORY_S)
     };
     let message = snapshot.warning(json, |event| {
-        event.reason() == "FailedMount" && last_seen(event).is_some_and(is_current)
+        Warning::FailedMount.is(event.reason()) && last_seen(event).is_some_and(is_current)
     })?;
 
     match reference(pod, message) {
@@ -194,7 +195,7 @@ fn placement(
     pod: core_v1::Pod<'_>,
     unscheduled: core_v1::PodCondition<'_>,
 ) -> Option<Trouble> {
-    if unscheduled.reason() == "SchedulingGated" {
+    if PodConditionReason::SchedulingGated.is(unscheduled.reason()) {
         return None;
     }
 
@@ -300,14 +301,14 @@ fn crash(
         .containers()
         .iter()
         .any(|main| main.name() == name);
-    let should_run_on = is_main && pod.spec().restart_policy() == "Always";
+    let should_run_on = is_main && RestartPolicy::Always.is(pod.spec().restart_policy());
     if (state.running().is_present() && !(is_looping && is_recent))
         || (end.exit_code() == 0 && !(should_run_on && is_looping))
     {
         return None;
     }
 
-    if end.reason() == "OOMKilled" {
+    if ContainerReason::OomKilled.is(end.reason()) {
         let limit = spec.resources().limits().at("memory").as_str();
         let limit = limit.map_or("its node had none left".to_owned(), |limit| {
             format!("its limit is {limit}")
@@ -364,7 +365,7 @@ fn probe_failure<'a>(
     title: &str,
 ) -> Option<&'a str> {
     let message = snapshot.warning(pod.json(), |event| {
-        event.reason() == "Unhealthy"
+        Warning::Unhealthy.is(event.reason())
             && is_of(event, container)
             && event.message().starts_with(title)
     })?;
@@ -414,7 +415,7 @@ fn stuck(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trouble> {
     let mount = if has_started {
         None
     } else {
-        snapshot.warning(json, |event| event.reason() == "FailedMount")
+        snapshot.warning(json, |event| Warning::FailedMount.is(event.reason()))
     };
     let unmounted = mount.and_then(|message| reference(pod, message));
     if let Some(trouble) = unmounted.filter(|trouble| !is_resolved(snapshot, pod, trouble)) {
@@ -426,7 +427,8 @@ fn stuck(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trouble> {
     let has_sandbox = has_started || condition(json, "PodReadyToStartContainers", "True").is_some();
     if !has_sandbox
         && waited_s >= NO_SANDBOX_MAX_S
-        && let Some(message) = snapshot.warning(json, |it| it.reason() == "FailedCreatePodSandBox")
+        && let Some(message) =
+            snapshot.warning(json, |it| Warning::FailedCreatePodSandBox.is(it.reason()))
     {
         let sentence = format!("The pod cannot start: {message}");
         return Some(Trouble::new(Cause::NotReady, sentence));

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kontiki_control::secrets::Values;
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_schema::typed;
 use kube::Client;
 use serde_json::Value;
@@ -25,7 +26,7 @@ pub fn paths(object: &Value) -> Vec<String> {
     let pod = object.pointer("/spec/template").unwrap_or(object);
     pods::configuration(pod)
         .iter()
-        .filter(|source| source.kind == "Secret")
+        .filter(|source| KindName::Secret.is(&source.kind))
         .map(|secret| api::object_path("v1/secrets", namespace, &secret.name))
         .collect()
 }

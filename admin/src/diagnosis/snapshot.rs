@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use k8s_openapi::jiff::Timestamp;
 use kontiki_control::history::Change;
+use kontiki_rules::keywords;
 use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
 
@@ -12,6 +13,16 @@ use super::kind::Kind;
 
 /// Objects by namespace and name. Each has its `kind`.
 type Objects = BTreeMap<(String, String), Value>;
+
+keywords! {
+    /// The reasons of the warnings that explain a trouble.
+    pub(super) enum Warning {
+        FailedCreate,
+        FailedCreatePodSandBox,
+        FailedMount,
+        Unhealthy,
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Snapshot {

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kontiki_schema::typed::{self, apps_v1, batch_v1, core_v1};
 use serde_json::Value;
 
 use super::culprit::Suspect;
 use super::kind::Kind;
 use super::pods::Phase;
-use super::snapshot::{Snapshot, condition, is_deleted, name_of, quoted_after, time};
+use super::snapshot::{Snapshot, Warning, condition, is_deleted, name_of, quoted_after, time};
 use super::{Cause, Finding, Name, Trouble, network, pods};
 
 /// The kinds that create pods.
@@ -155,7 +156,7 @@ fn has_succeeded_since(snapshot: &Snapshot, job: &Value) -> bool {
 /// Why the API server refuses a controller's pods.
 fn refusal(snapshot: &Snapshot, creator: &Value) -> Option<Trouble> {
     let event = || {
-        let event = snapshot.warning(creator, |event| event.reason() == "FailedCreate")?;
+        let event = snapshot.warning(creator, |event| Warning::FailedCreate.is(event.reason()))?;
         lacks_pods(creator).then_some(event)
     };
     let message = condition(creator, "ReplicaFailure", "True")
@@ -210,7 +211,7 @@ fn lacks_pods(creator: &Value) -> bool {
                 && status
                     .conditions()
                     .iter()
-                    .all(|condition| condition.status() != "True")
+                    .all(|condition| !ConditionStatus::True.is(condition.status()))
         }
         _ => false,
     }

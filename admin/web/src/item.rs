@@ -1,6 +1,7 @@
 //! What the lists of the web view need to know about a node, a workload or a pod. Pure.
 
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::keywords::{ConditionStatus, Keyword, NodeConditionType};
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::typed::{apps_v1, batch_v1, core_v1};
 use kube::ResourceExt as _;
@@ -224,7 +225,9 @@ impl Item {
         self.allocatable = Amounts::of(view.status().allocatable().json());
         let mut conditions = view.status().conditions().iter();
         // `Ready` is healthy when true, the other conditions when false.
-        match conditions.find(|one| (one.type_() == "Ready") != (one.status() == "True")) {
+        match conditions.find(|one| {
+            NodeConditionType::Ready.is(one.type_()) != ConditionStatus::True.is(one.status())
+        }) {
             _ if condition(node, "Ready", "True").is_none() => {
                 let ready =
                     condition(node, "Ready", "False").or(condition(node, "Ready", "Unknown"));

@@ -5,9 +5,11 @@
 
 use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod};
 
+use crate::keywords::{Keyword, RestartPolicy};
+
 /// Whether an init container keeps running beside the main containers.
 pub fn is_sidecar(init_container: &Container) -> bool {
-    init_container.restart_policy.as_deref() == Some("Always")
+    RestartPolicy::Always.is(&init_container.restart_policy)
 }
 
 /// Returns the main containers, followed by the sidecars.

@@ -7,6 +7,8 @@ use k8s_openapi::api::resource::v1::{
     DeviceClass, DeviceTaint, DeviceTaintRule, DeviceToleration, ResourceClaim,
 };
 
+use crate::keywords::{Keyword, TolerationOperator};
+
 /// On a claim from before the scheduler allocates it, until the controller has deallocated it.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 /// `"true"` on the claim that the scheduler creates for a pod's extended resources.
@@ -127,7 +129,7 @@ pub fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
             toleration.value.as_deref().unwrap_or_default()
                 == taint.value.as_deref().unwrap_or_default()
         }
-        operator => operator == "Exists",
+        operator => TolerationOperator::Exists.is(operator),
     };
 
     allows_value && allows(&toleration.effect, &taint.effect) && allows(&toleration.key, &taint.key)

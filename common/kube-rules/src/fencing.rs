@@ -11,6 +11,7 @@ use std::time::Duration;
 pub use k8s_openapi::api::core::v1::Pod;
 
 use crate::annotations::UNFENCED;
+use crate::keywords::{Keyword, KindName};
 use crate::taints::{self, DEFAULT_TOLERATION_S, UNREACHABLE};
 
 /// Value of [`ENDS_PODS`](crate::annotations::ENDS_PODS): the node follows [`delay`]. Servers that
@@ -22,7 +23,7 @@ pub const ALL: &str = "true";
 /// Whether the pod must never run twice.
 pub fn is_exclusive(pod: &Pod) -> bool {
     let mut owners = pod.metadata.owner_references.iter().flatten();
-    owners.any(|owner| owner.kind == "StatefulSet" && owner.controller == Some(true))
+    owners.any(|owner| KindName::StatefulSet.is(&owner.kind) && owner.controller == Some(true))
 }
 
 /// How long the pod outlives its node's Lease; `None` if it is not fenced.

@@ -15,6 +15,7 @@ pub mod gateway;
 pub mod heartbeat;
 pub mod images;
 pub mod ingress;
+pub mod keywords;
 pub mod kubelet;
 pub mod load_balancer;
 pub mod local_volumes;

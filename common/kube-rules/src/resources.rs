@@ -5,6 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::keywords::{Keyword, RestartPolicy};
+
 /// What containers need at most at the same time: all main containers with all sidecars, or one
 /// init container with the sidecars before it.
 ///
@@ -22,7 +24,7 @@ pub fn peak<'a, T: Default>(
 
     mains.for_each(|main| add(&mut sum, &main));
     for (restart_policy, mut own) in inits {
-        if restart_policy == Some("Always") {
+        if RestartPolicy::Always.is(restart_policy) {
             add(&mut sidecars, &own);
         } else {
             add(&mut own, &sidecars);

@@ -13,13 +13,13 @@ use k8s_openapi::api::storage::v1::VolumeAttachment;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
 use kontiki_informers::cache::Index;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_informers::{object, volumes};
 use kontiki_rules::attachment::{Attachable, IN_TREE_ATTACHER, unique_name};
 use kontiki_rules::csi::attachment_name;
 use kontiki_rules::events::EventRecord;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kontiki_rules::kubelet::is_kubelet;
 use serde_json::json;
 
@@ -205,7 +205,7 @@ fn detachable_at(node: &Node, source: &Attachable, now: Timestamp) -> Option<Tim
     }
 
     let unready = object::node_condition(node, "Ready")
-        .filter(|ready| ready.status != Status::True.name())?;
+        .filter(|ready| ready.status != ConditionStatus::True.name())?;
     Some(object::seconds_after(
         unready.last_transition_time.as_ref()?.0,
         limits::FORCED_DETACH_S,

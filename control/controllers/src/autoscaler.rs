@@ -17,11 +17,11 @@ use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::{Action, Failure};
-use kontiki_informers::conditions::Status;
 use kontiki_informers::measurement::{Measurement, Scale};
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
+use kontiki_rules::keywords::ConditionStatus;
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -133,7 +133,9 @@ pub(crate) fn forced(
 }
 
 fn is_scaled_to_zero(autoscaler: &HorizontalPodAutoscaler) -> bool {
-    ScaledToZero.stored(autoscaler, Status::True).is_some()
+    ScaledToZero
+        .stored(autoscaler, ConditionStatus::True)
+        .is_some()
 }
 
 /// Why the metrics give no replica count. The texts are those of Kubernetes.

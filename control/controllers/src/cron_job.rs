@@ -12,12 +12,12 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::tz::TimeZone;
 use kontiki_informers::action::{Action, Propagation};
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog::batch::schedule;
 use kontiki_rules::events::EventRecord;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use serde_json::{Value, json};
 
 use self::edits::Edits;
@@ -84,7 +84,7 @@ fn outcome(job: &Job) -> Option<ConditionType> {
     let finals = [ConditionType::Complete, ConditionType::Failed];
     conditions
         .iter()
-        .filter(|condition| condition.status == Status::True.name())
+        .filter(|condition| ConditionStatus::True.is(&condition.status))
         .find_map(|condition| {
             finals
                 .into_iter()

@@ -12,12 +12,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::Index;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog::selector::LabelSelector;
 use kontiki_rules::events::EventRecord;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kontiki_schema::typed::policy_v1;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -395,7 +395,7 @@ fn conditions(
     message: &str,
     now: Timestamp,
 ) -> Vec<Value> {
-    let status = Status::from(reason == Reason::SufficientPods);
+    let status = ConditionStatus::from(reason == Reason::SufficientPods);
     let old = budget
         .status
         .iter()

@@ -16,9 +16,9 @@ use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_rules::containers::long_running;
+use kontiki_rules::keywords::{Keyword, ServiceType};
 use serde_json::{Value, json};
 
-use super::cluster::services::ServiceType;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, Plan};
@@ -145,7 +145,7 @@ pub(super) fn services_of(cluster: &Cluster, pod: &Pod, keys: &mut Vec<Key>) {
 /// The labels of the pods behind a Service, unless somebody else manages its endpoints.
 pub(super) fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
     let spec = service.spec.as_ref()?;
-    let is_alias = ServiceType::of(spec) == ServiceType::ExternalName;
+    let is_alias = ServiceType::ExternalName.is(&spec.type_);
     spec.selector
         .as_ref()
         .filter(|s| !s.is_empty() && !is_alias)

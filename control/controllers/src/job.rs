@@ -19,6 +19,7 @@ use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Target};
 use kontiki_rules::backoff::Backoff;
 use kontiki_rules::events::EventRecord;
+use kontiki_rules::keywords::{CompletionMode, Keyword};
 
 use self::failure_policy::Consequence;
 use self::tracking::Tally;
@@ -136,7 +137,7 @@ impl View<'_> {
     }
 
     fn is_indexed(&self) -> bool {
-        self.spec.completion_mode.as_deref() == Some("Indexed")
+        CompletionMode::Indexed.is(&self.spec.completion_mode)
     }
 
     fn is_suspended(&self) -> bool {

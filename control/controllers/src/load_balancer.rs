@@ -18,6 +18,7 @@ use kontiki_informers::object;
 use kontiki_informers::object::{Object, node_condition};
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_rules::events::EventRecord;
+use kontiki_rules::keywords::{Keyword, TrafficPolicy};
 use kontiki_rules::load_balancer::{ANNOUNCED, announced_by};
 use kontiki_rules::network::Network;
 use serde_json::{Value, json};
@@ -247,7 +248,7 @@ fn ingress(service: &Service) -> BTreeSet<String> {
 /// others drop connections.
 fn local_nodes<'a>(cluster: &'a Cluster, service: &'a Service) -> Option<BTreeSet<&'a str>> {
     let policy = service.spec.as_ref()?.external_traffic_policy.as_deref();
-    if policy != Some("Local") {
+    if !TrafficPolicy::Local.is(policy) {
         return None;
     }
 

@@ -9,8 +9,8 @@
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object::Object;
+use kontiki_rules::keywords::ConditionStatus;
 pub(super) use kontiki_rules::taints::{NOT_READY, OUT_OF_SERVICE, UNREACHABLE};
 
 pub(crate) use self::eviction::Evictions;
@@ -34,8 +34,8 @@ const COMPONENT: &str = "node-controller";
 /// may have recovered.
 fn failed_at(cluster: &Cluster, node: &Node, now: Timestamp) -> Option<Timestamp> {
     match ready_status(node) {
-        Some(Status::True) => None,
-        Some(Status::False) if cluster.heartbeats.is_steady(node.name()) => Some(now),
+        Some(ConditionStatus::True) => None,
+        Some(ConditionStatus::False) if cluster.heartbeats.is_steady(node.name()) => Some(now),
         _ => cluster.heartbeats.lost_at(node.name(), now),
     }
 }

@@ -16,11 +16,11 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::Index;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_informers::{object, volumes};
 use kontiki_rules::events::EventRecord;
+use kontiki_rules::keywords::ConditionStatus;
 use kontiki_rules::volumes::has_run;
 
 use super::cluster::{Changed, Cluster};
@@ -87,7 +87,7 @@ impl Controller for PersistentVolumes {
             // The claims of an unschedulable pod report what they wait for.
             Changed::Pod(change) => {
                 let is_stuck = |pod: &&Arc<Pod>| {
-                    pods::condition_status(pod, "PodScheduled") == Some(Status::False)
+                    pods::condition_status(pod, "PodScheduled") == Some(ConditionStatus::False)
                 };
                 let claims = change
                     .new

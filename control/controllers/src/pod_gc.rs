@@ -8,9 +8,9 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
 use kontiki_informers::cache::Index;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource, Target};
+use kontiki_rules::keywords::{ConditionStatus, Keyword, PodConditionReason};
 use serde_json::json;
 
 use super::cluster::{Changed, Cluster};
@@ -117,7 +117,7 @@ fn mark(pod: &Pod) -> Option<&PodCondition> {
 /// The condition of a pod that somebody means to delete. A node ends pods without deleting them.
 fn pending_disruption(pod: &Pod) -> Option<&PodCondition> {
     let condition = pods::true_condition(pod, "DisruptionTarget")?;
-    let is_by_node = condition.reason.as_deref() == Some("TerminationByKubelet");
+    let is_by_node = PodConditionReason::TerminationByKubelet.is(&condition.reason);
     (!is_by_node && pods::is_active(pod)).then_some(condition)
 }
 
@@ -142,7 +142,7 @@ fn unmark(pod: &Pod, now: Timestamp) -> Plan {
     Plan::one(pods::set_condition(
         pod,
         "DisruptionTarget",
-        Status::False,
+        ConditionStatus::False,
         "",
         "",
         now,
@@ -162,7 +162,7 @@ fn delete_orphan(pod: &Pod, node: &str, now: Timestamp) -> Plan {
         plan.then([pods::set_condition(
             pod,
             "DisruptionTarget",
-            Status::True,
+            ConditionStatus::True,
             REASON,
             message,
             now,

@@ -9,7 +9,6 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
 use kontiki_informers::codec::Codec;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 pub(crate) use kontiki_informers::pods::{
@@ -18,6 +17,7 @@ pub(crate) use kontiki_informers::pods::{
 };
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::{catalog, verbs};
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
@@ -69,13 +69,13 @@ pub(crate) fn phase(pod: &Pod) -> Phase {
 }
 
 /// Returns `None` if the pod has no such condition.
-pub(crate) fn condition_status(pod: &Pod, kind: &str) -> Option<Status> {
-    Status::parse(&condition(pod, kind)?.status)
+pub(crate) fn condition_status(pod: &Pod, kind: &str) -> Option<ConditionStatus> {
+    ConditionStatus::parse(&condition(pod, kind)?.status)
 }
 
 /// Returns the condition of this type if it is true.
 pub(crate) fn true_condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
-    condition(pod, kind).filter(|condition| condition.status == Status::True.name())
+    condition(pod, kind).filter(|condition| ConditionStatus::True.is(&condition.status))
 }
 
 /// Upstream's order for scaling down: pods that are unassigned, not running, not ready, cheap to
@@ -255,7 +255,7 @@ pub(crate) fn patch(pod: &Pod, subresource: Option<&'static str>, patch: Value) 
 pub(crate) fn set_condition(
     pod: &Pod,
     kind: &str,
-    status: Status,
+    status: ConditionStatus,
     reason: &str,
     message: &str,
     now: Timestamp,

@@ -11,8 +11,9 @@ use kontiki_informers::action::Action;
 use kontiki_informers::cache::Index;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
-use kontiki_informers::volumes::VolumePhase;
+use kontiki_informers::volumes::volume_phase;
 use kontiki_informers::{object, volumes};
+use kontiki_rules::keywords::VolumePhase;
 use serde_json::json;
 
 use super::cluster::{Changed, Cluster};
@@ -131,7 +132,7 @@ fn is_claimed(volume: &PersistentVolume) -> bool {
         .spec
         .as_ref()
         .and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
-    match VolumePhase::of(volume) {
+    match volume_phase(volume) {
         Some(VolumePhase::Bound) => true,
         Some(VolumePhase::Released | VolumePhase::Failed) => false,
         _ => claim.is_some_and(|uid| !uid.is_empty()),

@@ -18,7 +18,6 @@ pub mod capacity;
 pub mod clock;
 pub mod codec;
 pub mod compact;
-pub mod conditions;
 pub mod events;
 mod index;
 pub mod json_request;

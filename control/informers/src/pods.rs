@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 
-use crate::conditions::Status;
 use crate::object::{self, Object};
 
 /// `status.phase`, `Pending` by default.
@@ -53,7 +53,7 @@ pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
 
 /// The condition `Ready`, if it is true.
 fn readiness(pod: &Pod) -> Option<&PodCondition> {
-    condition(pod, "Ready").filter(|ready| ready.status == Status::True.name())
+    condition(pod, "Ready").filter(|ready| ConditionStatus::True.is(&ready.status))
 }
 
 /// Whether the pod has been ready for this long.

@@ -10,10 +10,10 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 pub use kontiki_rules::annotations::VOLUME_DIRECTORY;
+use kontiki_rules::keywords::{BindingMode, ClaimPhase, Keyword, VolumeMode, VolumePhase};
 use kontiki_rules::{affinity, quantity};
 use kontiki_schema::selector::LabelSelector;
 use kontiki_schema::typed::core_v1;
-use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::action::Action;
@@ -38,48 +38,14 @@ pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The built-in provisioner, which makes directories on nodes.
 pub const LOCAL_PROVISIONER: &str = "kontiki/local-path";
 
-/// A claim's `status.phase`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum ClaimPhase {
-    Pending,
-    Bound,
-    Lost,
+/// Returns `None` if the phase is absent or unknown.
+pub fn claim_phase(claim: &PersistentVolumeClaim) -> Option<ClaimPhase> {
+    ClaimPhase::parse(&claim.status.as_ref()?.phase)
 }
 
-/// A volume's `status.phase`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum VolumePhase {
-    Pending,
-    Available,
-    Bound,
-    Released,
-    Failed,
-}
-
-impl ClaimPhase {
-    /// Returns `None` if the phase is absent or unknown.
-    pub fn of(claim: &PersistentVolumeClaim) -> Option<Self> {
-        match claim.status.as_ref()?.phase.as_deref()? {
-            "Pending" => Some(Self::Pending),
-            "Bound" => Some(Self::Bound),
-            "Lost" => Some(Self::Lost),
-            _ => None,
-        }
-    }
-}
-
-impl VolumePhase {
-    /// Returns `None` if the phase is absent or unknown.
-    pub fn of(volume: &PersistentVolume) -> Option<Self> {
-        match volume.status.as_ref()?.phase.as_deref()? {
-            "Pending" => Some(Self::Pending),
-            "Available" => Some(Self::Available),
-            "Bound" => Some(Self::Bound),
-            "Released" => Some(Self::Released),
-            "Failed" => Some(Self::Failed),
-            _ => None,
-        }
-    }
+/// Returns `None` if the phase is absent or unknown.
+pub fn volume_phase(volume: &PersistentVolume) -> Option<VolumePhase> {
+    VolumePhase::parse(&volume.status.as_ref()?.phase)
 }
 
 /// The name of the claim that backs a volume of the pod.
@@ -136,7 +102,7 @@ pub fn claimant(volume: &PersistentVolume) -> Option<Key> {
 
 /// Indexes volumes by their claim.
 pub fn index(volume: &PersistentVolume) -> Vec<Index> {
-    let phase = VolumePhase::of(volume);
+    let phase = volume_phase(volume);
     let is_released = matches!(phase, Some(VolumePhase::Released | VolumePhase::Failed));
     [claimant(volume).map_or(Index::Unbound, Index::Claim)]
         .into_iter()
@@ -195,7 +161,7 @@ pub fn class_of<'a>(
 
 /// Whether claims of the class are bound once a pod needs them.
 pub fn waits_for_consumer(class: &StorageClass) -> bool {
-    class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
+    BindingMode::WaitForFirstConsumer.is(&class.volume_binding_mode)
 }
 
 /// Why the built-in provisioner can never make a volume for the claim.
@@ -276,7 +242,7 @@ pub fn access_modes(claim: &PersistentVolumeClaim) -> &[String] {
 }
 
 pub(crate) fn is_block(volume_mode: Option<&str>) -> bool {
-    volume_mode == Some("Block")
+    VolumeMode::Block.is(volume_mode)
 }
 
 pub fn has_volume_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
@@ -376,7 +342,7 @@ pub fn best_match<'a>(
         None => true,
     };
     let is_available = |volume: &PersistentVolume| {
-        claimant(volume).is_none() && VolumePhase::of(volume) == Some(VolumePhase::Available)
+        claimant(volume).is_none() && volume_phase(volume) == Some(VolumePhase::Available)
     };
 
     let matching = volumes.filter(|volume| {

@@ -45,7 +45,6 @@ mod storagemigration;
 pub mod addresses;
 mod age;
 pub(crate) mod checks;
-pub(crate) mod condition;
 mod expressions;
 mod field_rules;
 mod int_or_percent;

@@ -17,7 +17,6 @@ pub mod admission;
 pub mod catalog;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-mod keyword;
 mod limits;
 pub mod time;
 pub mod verbs;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_informers::object::Object;
+use kontiki_rules::keywords::{Keyword, SelectorOperator};
 
 use super::incoming::Incoming;
 use super::limits;
@@ -126,11 +127,10 @@ fn only_node(pod: &Pod) -> Option<&str> {
         return None;
     };
 
-    let field = term
-        .match_fields
-        .iter()
-        .flatten()
-        .find(|field| field.key == "metadata.name" && field.operator == "In")?;
+    let field =
+        term.match_fields.iter().flatten().find(|field| {
+            field.key == "metadata.name" && SelectorOperator::In.is(&field.operator)
+        })?;
     let [name] = field.values.as_deref()? else {
         return None;
     };

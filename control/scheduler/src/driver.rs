@@ -17,7 +17,6 @@ use kontiki_informers::action::{Action, Failure};
 use kontiki_informers::cache::ObjectCache;
 use kontiki_informers::clock::Clock;
 use kontiki_informers::codec::Codec;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::events::EventRecorder;
 use kontiki_informers::object::Object;
 use kontiki_informers::request::{JSON, MERGE_PATCH, request, send};
@@ -26,6 +25,7 @@ use kontiki_informers::watched::Watched;
 use kontiki_informers::{object, pods, volumes};
 use kontiki_rules::annotations::SCHEDULER_TIMELINE;
 use kontiki_rules::events::EventRecord;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kube::Client;
 use rand::Rng;
 use serde_json::{Value, json};
@@ -550,7 +550,7 @@ impl Driver {
         now: Timestamp,
     ) {
         let is_known = pods::condition(pod, "PodScheduled").is_some_and(|known| {
-            known.status == Status::False.name()
+            ConditionStatus::False.is(&known.status)
                 && known.message.as_ref() == Some(&message)
                 && known.observed_generation == pod.metadata.generation
         });

@@ -17,6 +17,7 @@
 //! assert!(!pod.spec().host_network());
 //! ```
 
+mod custom;
 mod setter;
 
 use std::marker::PhantomData;

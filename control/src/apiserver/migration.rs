@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use kontiki_kinds::catalog::custom::conditions;
 use kontiki_kinds::catalog::{self, Catalog, Context, Kind, Target};
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kontiki_schema::status::{ApiError, qualified_resource};
 use kontiki_schema::typed::{apiextensions_v1, metadata, storagemigration_v1};
 use serde_json::Value;
@@ -18,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::api::{Api, ObjectKey, definition_kind};
 use super::background::{contained, reconcile_while_leading, written_by};
-use super::conditions::ConditionStatus;
 use crate::storage::Precondition;
 use crate::{clock, limits};
 

@@ -7,12 +7,13 @@
 use kontiki_informers::volumes::BOUND_BY_CONTROLLER;
 use kontiki_kinds::catalog::Claim;
 use kontiki_kinds::catalog::json_fields::set_meta;
+use kontiki_rules::keywords::{Keyword, ReclaimPolicy, ServiceType};
 use kontiki_schema::apply::{owners, read_last_applied};
 use kontiki_schema::typed::{self, batch_v1, core_v1, meta_v1};
 use serde_json::Value;
 
 use super::delta::remove;
-use crate::known::{ManagerOperation, ReclaimPolicy, ServiceType};
+use crate::known::ManagerOperation;
 use crate::object::{AnyObject, copy_metadata_field};
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
@@ -353,7 +354,7 @@ fn prepare_service(service: &mut Value, taken: &[Claim]) -> Vec<String> {
         }
     }
 
-    if ServiceType::parse(spec.view().type_()) == Some(ServiceType::LoadBalancer) {
+    if ServiceType::LoadBalancer.is(spec.view().type_()) {
         caveats.push("Its load balancer may get another address.".to_owned());
     }
     caveats

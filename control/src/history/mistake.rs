@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_schema::typed::{self, core_v1};
 
 use super::record::{Pool, RecordKey};
 use super::restore::{deletion_start, standing};
 use super::{Change, Mistake, Subject, Verb};
-use crate::known::KindName;
 
 const NAMESPACES: &str = "namespaces";
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
@@ -173,7 +173,7 @@ fn comes_back_by_itself(end: &Change) -> bool {
         _ => metadata
             .owner_references()
             .iter()
-            .any(|owner| KindName::parse(owner.kind()) == Some(KindName::Pod)),
+            .any(|owner| KindName::Pod.is(owner.kind())),
     }
 }
 

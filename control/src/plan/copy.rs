@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kontiki_informers::resource::Resource;
 use kontiki_informers::untyped::Untyped;
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_schema::typed;
 use kube::Client;
 use serde::Deserialize;
@@ -13,7 +14,6 @@ use super::Plan;
 use super::dry_run::{Answer, get};
 use super::sandbox::{self, Sandbox};
 use crate::clock;
-use crate::known::KindName;
 
 /// What a copy has.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -166,7 +166,7 @@ async fn copy_namespace(
         for object in list(client, &resource.path(namespace)).await? {
             // Without nodes, their controller would delete them all.
             let mut owners = typed::metadata(&object).owner_references().iter();
-            if !owners.any(|owner| KindName::parse(owner.kind()) == Some(KindName::DaemonSet)) {
+            if !owners.any(|owner| KindName::DaemonSet.is(owner.kind())) {
                 sandbox.put(&resource, object);
             }
         }

@@ -8,9 +8,11 @@ use kontiki_informers::resource::Resource;
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::catalog::custom::KnownDefinitions;
 use kontiki_kinds::catalog::json_fields::{set_meta, text};
+use kontiki_rules::keywords::KindName;
 use kontiki_schema::apply::{Writer, apply, taken_over, without_managed_fields};
 use kontiki_schema::patch::{self, Versions};
 use kontiki_schema::typed::{self, Items, apiextensions_v1};
+use kontiki_schema::views;
 use kube::Client;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
@@ -20,9 +22,7 @@ use super::request::{Applier, Request, Verb};
 use super::sandbox::built_in;
 use super::{helm, title_of};
 use crate::history::delta::essence;
-use crate::known::KindName;
 use crate::object::AnyObject;
-use crate::views::views;
 
 /// Kinds that admission looks up by name.
 const LOOKED_UP: [&str; 5] = [

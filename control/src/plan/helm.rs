@@ -7,13 +7,13 @@ use flate2::read::GzDecoder;
 use kontiki_encodings::{bytes, yaml};
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_schema::typed;
+use kontiki_schema::views;
 use kube::Client;
 use serde_json::Value;
 
 use super::dry_run::{encoded, get};
 use crate::limits;
 use crate::object::AnyObject;
-use crate::views::views;
 
 pub(super) const MANAGER: &str = "helm";
 

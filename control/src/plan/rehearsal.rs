@@ -25,6 +25,7 @@ use kontiki_informers::{pods, with_caches, with_kinds};
 use kontiki_kinds::catalog;
 use kontiki_kinds::catalog::custom::KnownDefinitions;
 use kontiki_kinds::catalog::json_fields::text;
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_scheduler::decide::{Decision, schedule};
 use kontiki_scheduler::preempt::{Preemption, preempt};
 use kontiki_schema::typed;
@@ -33,7 +34,6 @@ use serde_json::Value;
 
 use self::read_back::{harm_to_custom, refusal_of_update};
 use super::sandbox::{Sandbox, resource_of};
-use crate::known::KindName;
 
 const GARBAGE_COLLECTOR: &str = "generic-garbage-collector";
 /// A key is reconciled at most this often. A controller needs a few rounds to reach its deletions.

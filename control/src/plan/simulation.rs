@@ -15,6 +15,7 @@ use kontiki_informers::cache::Change;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource, Target};
 use kontiki_informers::{object, pods};
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_scheduler::decide::{Decision, schedule};
 use kontiki_scheduler::preempt::{Preemption, preempt};
 use kontiki_schema::status::ApiError;
@@ -24,7 +25,6 @@ use serde_json::{Value, json};
 use super::copy::Scope;
 use super::sandbox::Sandbox;
 use super::{Placement, Plan, Workload, title};
-use crate::known::KindName;
 use crate::limits;
 
 /// The node of a new pod, for a user who may not read nodes. No real name has a space.
@@ -374,7 +374,7 @@ impl<'a> Simulation<'a> {
         let sets = &self.sandbox.cluster.replica_sets;
         let set = sets.get(&Key::new(namespace, name));
         match set.and_then(|set| set.controller()) {
-            Some(owner) if KindName::parse(kind) == Some(KindName::ReplicaSet) => {
+            Some(owner) if KindName::ReplicaSet.is(kind) => {
                 title(&owner.kind, namespace, &owner.name)
             }
             _ => title(kind, namespace, name),

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kontiki_rules::keywords::KindName;
 use kontiki_schema::typed;
 use kube::Client;
 use serde_json::Value;
@@ -14,7 +15,7 @@ use super::request::Applier;
 use super::tool::{Choice, Tool, choose};
 use super::{Options, Plan, title_of};
 use crate::history::identity::claims_of;
-use crate::known::{KindName, ManagerOperation};
+use crate::known::ManagerOperation;
 use crate::object::AnyObject;
 
 /// Kinds that change how other objects are admitted.

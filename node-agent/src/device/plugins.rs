@@ -39,14 +39,17 @@ impl Devices {
     }
 
     async fn route(self: Arc<Self>, call: Call) -> Reply {
-        let register = |request| self.register(request).map_err(Status::unknown);
+        let register = |request| {
+            self.register(request)
+                .map_err(|error| Status::unknown(error.to_string()))
+        };
         match call.uri().path() {
             "/v1beta1.Registration/Register" => grpc_server::unary(call, register).await,
             _ => grpc_server::unimplemented(&call),
         }
     }
 
-    async fn register(self: &Arc<Self>, request: RegisterRequest) -> Result<(), String> {
+    async fn register(self: &Arc<Self>, request: RegisterRequest) -> Result<(), DeviceError> {
         let RegisterRequest {
             version,
             endpoint,
@@ -54,9 +57,10 @@ impl Devices {
         } = request;
         let socket = self.sockets_dir.join(endpoint.trim_start_matches('/'));
         let added = self.add_plugin(&resource_name, socket, &[version]).await;
-        added.map_err(|error| error.to_string()).inspect_err(
-            |error| tracing::warn!(resource = ?resource_name, ?error, "refused a device plugin"),
-        )
+        added.inspect_err(|error| {
+            let error = error.to_string();
+            tracing::warn!(resource = ?resource_name, ?error, "refused a device plugin");
+        })
     }
 
     /// Replaces the resource's previous plugin. Pods keep their devices.

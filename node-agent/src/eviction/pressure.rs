@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::keywords::{Keyword, TolerationOperator};
 
 use super::is_critical_or_static;
 use crate::limits::PRESSURE_TRANSITION;
@@ -134,7 +135,7 @@ pub(crate) fn refusal(pod: &Pod, pressures: &[Pressure]) -> Option<String> {
 fn tolerates_memory_pressure(toleration: &Toleration) -> bool {
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
     let key = text(&toleration.key);
-    let is_any_value = text(&toleration.operator) == "Exists";
+    let is_any_value = TolerationOperator::Exists.is(&toleration.operator);
 
     let is_of_effect = matches!(text(&toleration.effect).as_str(), "" | "NoSchedule");
     let is_of_key = key == "node.kubernetes.io/memory-pressure" || (key.is_empty() && is_any_value);

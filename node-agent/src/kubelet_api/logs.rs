@@ -78,7 +78,7 @@ pub(crate) async fn read(
             )
             .await
         }
-        Err(error) => (StatusCode::BAD_REQUEST, error).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     };
 
     // An error stays a plain HTTP response, so that the client sees its status.
@@ -198,12 +198,30 @@ fn parameter<T: FromStr>(name: &'static str, text: &str) -> Result<T, InvalidPar
     })
 }
 
-/// Selects the attempt whose log to read. Errors are worded as by the kubelet.
-fn attempt(status: &PodStatus, pod: &str, container: &str, previous: bool) -> Result<i32, String> {
+/// Why a container has no such log, worded as by the kubelet.
+#[derive(Debug, thiserror::Error)]
+enum NoLog<'a> {
+    #[error(r#"container "{container}" in pod "{pod}" is not available"#)]
+    Unknown { pod: &'a str, container: &'a str },
+    #[error(r#"previous terminated container "{container}" in pod "{pod}" not found"#)]
+    NoPrevious { pod: &'a str, container: &'a str },
+    #[error(r#"container "{container}" in pod "{pod}" is waiting to start: {reason}"#)]
+    Waiting {
+        pod: &'a str,
+        container: &'a str,
+        reason: String,
+    },
+}
+
+/// Selects the attempt whose log to read.
+fn attempt<'a>(
+    status: &PodStatus,
+    pod: &'a str,
+    container: &'a str,
+    previous: bool,
+) -> Result<i32, NoLog<'a>> {
     let Some(own) = all_containers(status).find(|status| status.name == container) else {
-        return Err(format!(
-            "container \"{container}\" in pod \"{pod}\" is not available"
-        ));
+        return Err(NoLog::Unknown { pod, container });
     };
 
     let has_last = own
@@ -212,9 +230,7 @@ fn attempt(status: &PodStatus, pod: &str, container: &str, previous: bool) -> Re
         .is_some_and(|state| state.terminated.is_some());
     let waiting = own.state.as_ref().and_then(|state| state.waiting.as_ref());
     match (waiting, previous, has_last) {
-        (_, true, false) => Err(format!(
-            "previous terminated container \"{container}\" in pod \"{pod}\" not found"
-        )),
+        (_, true, false) => Err(NoLog::NoPrevious { pod, container }),
         // While the next instance is waiting, the last one is current.
         (Some(_), _, true) => Ok(own.restart_count),
         (None, true, true) => Ok(own.restart_count - 1),
@@ -225,9 +241,11 @@ fn attempt(status: &PodStatus, pod: &str, container: &str, previous: bool) -> Re
                 "ImagePullBackOff" => "trying and failing to pull image",
                 reason => reason,
             };
-            Err(format!(
-                "container \"{container}\" in pod \"{pod}\" is waiting to start: {reason}"
-            ))
+            Err(NoLog::Waiting {
+                pod,
+                container,
+                reason: reason.to_owned(),
+            })
         }
     }
 }
@@ -241,7 +259,7 @@ mod tests {
     fn check(container: serde_json::Value, previous: bool) -> Result<i32, String> {
         let status: PodStatus =
             serde_json::from_value(json!({"containerStatuses": [container]})).unwrap();
-        attempt(&status, "p", "c", previous)
+        attempt(&status, "p", "c", previous).map_err(|error| error.to_string())
     }
 
     fn container(

@@ -132,7 +132,7 @@ pub(crate) async fn connect(
     let (_, status) = served.pod(&namespace, &name)?;
     let mut stream = dial(&status, port)
         .await
-        .map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
+        .map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why.to_string()))?;
 
     Ok(upgrade(request, "tcp", async move |mut io| {
         if let Err(error) = tokio::io::copy_bidirectional(&mut io, &mut stream).await {
@@ -141,30 +141,42 @@ pub(crate) async fn connect(
     }))
 }
 
+#[derive(Debug, thiserror::Error)]
+enum DialError {
+    #[error("the pod has no running container")]
+    NotRunning,
+    #[error("{}", kontiki_http_client::dial_error(.authority, .error))]
+    Connect {
+        authority: String,
+        error: std::io::Error,
+    },
+    #[error(transparent)]
+    Socket(#[from] std::io::Error),
+}
+
 /// Connects to the pod's address as a probe does. What listens only on its loopback interface is
 /// private, and takes the right to forward ports.
-async fn dial(status: &PodStatus, port: u16) -> Result<TcpStream, String> {
+async fn dial(status: &PodStatus, port: u16) -> Result<TcpStream, DialError> {
     // The address of a pod that has ended may be that of another one by now.
     let is_running =
         all_containers(status).any(|container| check_running(status, &container.name).is_ok());
-    let mut failure = "the pod has no running container".to_owned();
     if !is_running {
-        return Err(failure);
+        return Err(DialError::NotRunning);
     }
 
+    let mut failure = DialError::NotRunning;
     for address in status.pod_ips.iter().flatten() {
         let connecting = TcpStream::connect((address.ip.as_str(), port));
         let connected = tokio::time::timeout(POD_CONNECT_TIMEOUT, connecting).await;
 
         match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(stream) => {
-                return stream
-                    .set_nodelay(true)
-                    .map(|()| stream)
-                    .map_err(|error| error.to_string());
+                stream.set_nodelay(true)?;
+                return Ok(stream);
             }
             Err(error) => {
-                failure = kontiki_http_client::dial_error(&authority(&address.ip, port), &error)
+                let authority = authority(&address.ip, port);
+                failure = DialError::Connect { authority, error };
             }
         }
     }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use kontiki_rules::keywords::{ConditionStatus, Keyword, NodeConditionType};
 use kube::{Api, Client};
 
 use super::lease;
@@ -93,7 +94,10 @@ fn is_unreachable(node: &Node) -> bool {
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
+    conditions.any(|condition| {
+        NodeConditionType::Ready.is(&condition.type_)
+            && ConditionStatus::Unknown.is(&condition.status)
+    })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,6 +19,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::annotations::VOLUME_DIRECTORY;
+use kontiki_rules::keywords::{ConditionStatus, Keyword, NodeConditionType};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use parking_lot::Mutex;
@@ -595,9 +596,9 @@ fn is_ready(node: &Node) -> bool {
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
-    conditions
-        .into_iter()
-        .any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    conditions.into_iter().any(|condition| {
+        NodeConditionType::Ready.is(&condition.type_) && ConditionStatus::True.is(&condition.status)
+    })
 }
 
 fn amounts(allocatable: &Allocatable) -> BTreeMap<String, Quantity> {

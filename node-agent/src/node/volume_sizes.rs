@@ -17,6 +17,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::keywords::{Keyword, PodPhase};
 use kontiki_rules::volumes::VOLUME_FULL;
 use kube::api::PostParams;
 use kube::{Api, Client, Resource as _, ResourceExt as _};
@@ -119,7 +120,7 @@ fn uses(files: &Files, pods: Vec<Pod>) -> BTreeMap<PathBuf, Use> {
                 let used = Use {
                     namespace: pod.namespace().unwrap_or_default(),
                     claim,
-                    is_starting: phase == Some("Pending"),
+                    is_starting: PodPhase::Pending.is(phase),
                 };
                 uses.insert(path, used);
             }

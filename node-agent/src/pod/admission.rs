@@ -7,6 +7,7 @@ use std::collections::{HashMap, HashSet};
 
 use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod};
 use kontiki_rules::containers::host_ports;
+use kontiki_rules::keywords::{Keyword, TaintEffect};
 use kontiki_rules::sysctls::SAFE_SYSCTLS;
 use kontiki_rules::{affinity, taints};
 use kube::ResourceExt as _;
@@ -91,7 +92,7 @@ fn tolerates(pod: &Pod, node: &Node) -> bool {
         .spec
         .iter()
         .flat_map(|spec| spec.taints.iter().flatten());
-    all.filter(|taint| taint.effect == "NoExecute")
+    all.filter(|taint| TaintEffect::NoExecute.is(&taint.effect))
         .all(|taint| taints::matching(pod, taint).next().is_some())
 }
 

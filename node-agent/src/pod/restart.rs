@@ -1,6 +1,7 @@
 //! Decides whether a terminated container is restarted.
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
+use kontiki_rules::keywords::{ExitCodesOperator, Keyword};
 
 use crate::spec::ContainerKind;
 
@@ -75,7 +76,8 @@ pub(crate) fn rule_action(container: &Container, exit_code: i32) -> Option<RuleA
                 .iter()
                 .flatten()
                 .any(|value| *value == exit_code);
-            (is_listed == (codes.operator == "In")).then(|| RuleAction::named(&rule.action))
+            (is_listed == ExitCodesOperator::In.is(&codes.operator))
+                .then(|| RuleAction::named(&rule.action))
         })
 }
 

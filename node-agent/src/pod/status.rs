@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::keywords::{ContainerReason, Keyword};
 
 use super::machine::{ContainerRecord, Machine, Phase, Resizing, RunState, Sandbox};
 use super::termination::Termination;
@@ -483,7 +484,7 @@ fn waiting(machine: &Machine, reason: &str, message: Option<&String>) -> Contain
     // A kubelet's default reason depends only on whether the pod has init containers.
     let is_init = |kind| matches!(kind, ContainerKind::Init | ContainerKind::Sidecar);
     let has_init = machine.containers.iter().any(|record| is_init(record.kind));
-    let is_held = has_init && reason == "ContainerCreating";
+    let is_held = has_init && ContainerReason::ContainerCreating.is(reason);
     let reason = if is_held { "PodInitializing" } else { reason };
     ContainerState {
         waiting: Some(ContainerStateWaiting {

@@ -3,6 +3,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::annotations::{SCHEDULER_TIMELINE, TIMELINE};
+use kontiki_rules::keywords::{Keyword, PodPhase};
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +52,7 @@ pub fn stage(input: &Input, machine: &Machine) -> Option<String> {
         Input::Started { container, .. } => {
             Some(format!("{}: running", machine.containers[*container].name))
         }
-        Input::Pod(pod) if pod.status.as_ref()?.phase.as_deref()? != "Pending" => {
+        Input::Pod(pod) if !PodPhase::Pending.is(pod.status.as_ref()?.phase.as_deref()?) => {
             Some(REPORTED.to_owned())
         }
         _ => None,

@@ -25,17 +25,26 @@ const NAMESPACES: [(&str, Namespace); 6] = [
     ("kernel/domainname", Namespace::Uts),
 ];
 
-/// Rejects sysctls that would change the node, with the message of the API server's validation.
-pub(super) fn check(plan: &SandboxPlan) -> Result<(), String> {
+/// A sysctl that would change the node, worded as by the API server's validation.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotIsolated {
+    #[error("spec.securityContext.sysctls: {0:?} is not a namespaced sysctl")]
+    Global(String),
+    #[error("spec.securityContext.sysctls: {0:?} may not be specified when 'hostNetwork' is true")]
+    HostNetwork(String),
+    #[error("spec.securityContext.sysctls: {0:?} may not be specified when 'hostIPC' is true")]
+    HostIpc(String),
+}
+
+pub(super) fn check(plan: &SandboxPlan) -> Result<(), NotIsolated> {
     for name in plan.sysctls.keys() {
-        let refuse = |why: &str| Err(format!("spec.securityContext.sysctls: {name:?} {why}"));
         match path_of(name).and_then(|path| namespace_of(&path)) {
-            None => return refuse("is not a namespaced sysctl"),
+            None => return Err(NotIsolated::Global(name.clone())),
             Some(Namespace::Network | Namespace::Uts) if plan.network == NetworkMode::Host => {
-                return refuse("may not be specified when 'hostNetwork' is true");
+                return Err(NotIsolated::HostNetwork(name.clone()));
             }
             Some(Namespace::Ipc) if plan.host_ipc => {
-                return refuse("may not be specified when 'hostIPC' is true");
+                return Err(NotIsolated::HostIpc(name.clone()));
             }
             Some(_) => {}
         }

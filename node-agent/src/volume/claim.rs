@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use kontiki_rules::annotations::VOLUME_USED;
+use kontiki_rules::keywords::{Keyword, VolumeMode};
 
 use super::csi::CsiVolume;
 use super::in_tree::InTreeVolume;
@@ -134,7 +135,7 @@ pub(crate) fn is_block(volume: &PersistentVolume) -> bool {
         .spec
         .as_ref()
         .and_then(|spec| spec.volume_mode.as_deref());
-    mode == Some("Block")
+    VolumeMode::Block.is(mode)
 }
 
 /// Checks that containers mount the pod's volume `name` if it has a file system, and take it as a

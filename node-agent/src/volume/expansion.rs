@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::keywords::{AccessMode, Keyword};
 use kontiki_rules::quantity;
 use kube::ResourceExt as _;
 
@@ -80,7 +81,7 @@ pub(crate) fn due(
         .access_modes
         .iter()
         .flatten()
-        .any(|mode| mode == "ReadWriteMany");
+        .any(|mode| AccessMode::ReadWriteMany.is(mode));
     let is_reported = !is_pending
         && is_shared
         && known_bytes < size_bytes

@@ -7,6 +7,7 @@ use kontiki_admin::api::{self, Access};
 use kontiki_admin::diagnosis::{Cause, Diagnosis, Finding, Name, diagnose, kind_named};
 use kontiki_admin::diff::print;
 use kontiki_admin::net;
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_rules::text::escaped;
 use kontiki_scheduler::explain::explain;
 use kontiki_scheduler::io::{read_cluster, read_pod};
@@ -52,7 +53,7 @@ async fn everything(client: &Client, namespace: &str) -> Result<()> {
         } = &finding.object;
         namespace.is_empty()
             || own == namespace
-            || (kind == "Namespace" && name == namespace)
+            || (KindName::Namespace.is(kind) && name == namespace)
             || finding.cause == Cause::DeadWebhook
     };
 
@@ -81,7 +82,15 @@ async fn object(client: &Client, kind: &str, namespace: &str, name: &str) -> Res
     // Fails for a mistyped name, with which nothing would be found wrong.
     let _: serde_json::Value = api::get(client, &api::object_path(collection, own, name)).await?;
 
-    let diagnosis = diagnose(client, if kind == "Namespace" { name } else { own }).await?;
+    let diagnosis = diagnose(
+        client,
+        if KindName::Namespace.is(kind) {
+            name
+        } else {
+            own
+        },
+    )
+    .await?;
     let object = Name::new(kind, own, name);
     show(
         &diagnosis,

@@ -10,6 +10,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::Node;
 use kontiki_admin::{net, retries};
+use kontiki_rules::keywords::{ConditionStatus, Keyword, NodeConditionType};
 use kube::api::{Api, ListParams};
 use kube::config::KubeConfigOptions;
 
@@ -84,8 +85,7 @@ fn is_ready(node: &Node) -> bool {
         .status
         .as_ref()
         .and_then(|status| status.conditions.as_ref());
-    conditions
-        .into_iter()
-        .flatten()
-        .any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    conditions.into_iter().flatten().any(|condition| {
+        NodeConditionType::Ready.is(&condition.type_) && ConditionStatus::True.is(&condition.status)
+    })
 }

@@ -1,6 +1,7 @@
 //! Recognises the add-ons that already do the job of a built-in part. Pure.
 
 use kontiki_kinds::catalog::json_fields::{is_set, meta, text};
+use kontiki_rules::keywords::{Keyword, ServiceType};
 use kontiki_rules::parts::Part;
 use serde_json::Value;
 
@@ -22,7 +23,9 @@ pub(super) fn competing(resource: &str, object: &Value) -> &'static [Part] {
 
     match resource {
         "services" if is_dns && is_set(object, "/spec/selector") => &[Part::Dns],
-        "services" if text(object, "/spec/type") == "LoadBalancer" => &[Part::LoadBalancer],
+        "services" if ServiceType::LoadBalancer.is(text(object, "/spec/type")) => {
+            &[Part::LoadBalancer]
+        }
         "daemonsets" if name == "kube-proxy" => &[Part::ServiceProxy],
         "daemonsets" if ENFORCERS.contains(&name) => &[Part::NetworkPolicy],
         "daemonsets" if ENFORCERS_WITH_PROXY.contains(&name) => {

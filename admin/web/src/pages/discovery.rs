@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kontiki_admin::api;
+use kontiki_rules::keywords::{Keyword, ResourceScope};
 use kontiki_schema::typed::meta_v1::OwnerReference;
 use kube::api::ObjectMeta;
 use serde::Deserialize;
@@ -140,7 +141,7 @@ impl Resource {
             id: id.trim_start_matches('/').to_owned(),
             resource: format!("{plural}.{group}").trim_end_matches('.').to_owned(),
             name: self.response_kind.unwrap_or_default().kind,
-            is_namespaced: self.scope == "Namespaced",
+            is_namespaced: ResourceScope::Namespaced.is(&self.scope),
             is_scalable: subresources.any(|below| below.subresource == "scale"),
             is_preferred: false,
         }

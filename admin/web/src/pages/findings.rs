@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use kontiki_admin::diagnosis::{Diagnosis, Finding, Name, diagnose};
 use kontiki_control::history::Verb;
+use kontiki_rules::keywords::{Keyword, KindName};
 use maud::{Markup, html};
 
 use super::parts::{badge, diff};
@@ -51,7 +52,7 @@ pub(super) fn line(finding: &Finding) -> Markup {
 }
 
 pub(super) fn about(screen: &Screen<'_>, object: &Name) -> Markup {
-    let namespace = if object.kind == "Namespace" {
+    let namespace = if KindName::Namespace.is(&object.kind) {
         &object.name
     } else {
         &object.namespace
@@ -65,7 +66,7 @@ pub(super) fn about(screen: &Screen<'_>, object: &Name) -> Markup {
 }
 
 fn explanation(screen: &Screen<'_>, finding: &Finding, asked: &Name) -> Markup {
-    let pod = if asked.kind == "Pod" {
+    let pod = if KindName::Pod.is(&asked.kind) {
         None
     } else {
         finding.pods.first()

@@ -6,6 +6,7 @@ use std::time::Duration;
 use kontiki_admin::api::encoded;
 use kontiki_admin::trace::Stage;
 use kontiki_admin::{api, trace};
+use kontiki_rules::keywords::{Keyword, PodPhase};
 use kontiki_scheduler::explain::explain;
 use kontiki_scheduler::io::{read_cluster, read_pod};
 use kontiki_schema::typed::core_v1;
@@ -118,7 +119,7 @@ fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
         encoded(&item.name)
     );
     let status = core_v1::Pod::of(pod).status();
-    let is_running = status.phase() == "Running";
+    let is_running = PodPhase::Running.is(status.phase());
     let usage = is_running
         .then(|| screen.app.polled::<PodMetrics>(&path, USAGE_INTERVAL))
         .flatten()

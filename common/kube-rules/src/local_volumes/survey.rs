@@ -15,6 +15,7 @@ use super::{
     is_named_after,
 };
 use crate::annotations::VOLUME_USED;
+use crate::keywords::{Keyword, ReclaimPolicy};
 
 /// JSON. Other releases read it, so new fields need defaults.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -126,7 +127,7 @@ impl Reference {
             is_managed: is_in_volumes && provisioned.and_then(VolumeCopy::plain).is_some(),
             is_used: annotation(&volume.metadata, VOLUME_USED).is_some(),
             is_being_deleted: provisioned.is_some()
-                && policy == Some("Delete")
+                && ReclaimPolicy::Delete.is(policy)
                 && matches!(phase, Some("Released" | "Failed")),
             is_node_down: false,
             moving_to: Move::of(volume),

@@ -11,6 +11,7 @@ use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
 use kontiki_kinds::catalog::certificates::certificate_signing_request::subject;
 use kontiki_kinds::catalog::core::pod::{MIRROR, is_mirror};
 use kontiki_kinds::catalog::{Kind, User};
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_rules::node_labels::is_agent_label;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{
@@ -524,7 +525,7 @@ fn mirror_pod_error(node: &str, pod: core_v1::Pod<'_>, node_uid: Option<&str>) -
         [] => return only("an owner reference"),
         _ => return only("a single owner reference"),
     };
-    if owner.api_version() != "v1" || owner.kind() != "Node" || owner.name() != node {
+    if owner.api_version() != "v1" || !KindName::Node.is(owner.kind()) || owner.name() != node {
         return only("an owner reference");
     }
     if owner.controller() != Some(true) {

@@ -1,32 +1,8 @@
 //! Views of JSON Web Tokens and JSON Web Keys, like those of [`kontiki_schema::typed`].
-//!
-//! Other programs write these documents. A view copies nothing, and reads a field that is absent,
-//! null or of another type as its zero value, where a struct would fail as a whole.
 
 use kontiki_schema::typed::Items;
+use kontiki_schema::views;
 use serde_json::Value;
-
-macro_rules! views {
-    ($($(#[$doc:meta])* $name:ident { $($method:ident $pointer:literal: $type:ty,)* })*) => {$(
-        $(#[$doc])*
-        #[derive(Clone, Copy)]
-        pub(crate) struct $name<'a>(pub &'a serde_json::Value);
-
-        impl<'a> kontiki_schema::typed::FromJson<'a> for $name<'a> {
-            fn from_json(json: &'a serde_json::Value) -> Self {
-                Self(json)
-            }
-        }
-
-        impl<'a> $name<'a> {
-            $(pub(crate) fn $method(self) -> $type {
-                let field = kontiki_schema::json::pointer(self.0, $pointer);
-                let field = field.unwrap_or(&serde_json::Value::Null);
-                kontiki_schema::typed::FromJson::from_json(field)
-            })*
-        }
-    )*};
-}
 
 views! {
     /// The claims of a token. RFC 7519 registers all but Kubernetes' own.

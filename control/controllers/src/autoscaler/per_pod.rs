@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::measurement::Sample;
 use kontiki_informers::object::Object;
 use kontiki_rules::containers::long_running;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 
 use super::metrics::{Workload, millis, rounded_up};
 use crate::pods::{self, Phase};
@@ -239,7 +239,7 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
         return true;
     };
 
-    let is_unready = condition.status == Status::False.name();
+    let is_unready = ConditionStatus::False.is(&condition.status);
     let is_within = |period: Duration, at: Timestamp| {
         started
             .0

@@ -5,9 +5,9 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::conditions;
 use kontiki_informers::object;
 use kontiki_rules::events::EventRecord;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use serde::Serialize;
 use serde_json::json;
 
@@ -38,7 +38,7 @@ impl ConditionType {
     pub(super) fn stored(
         self,
         autoscaler: &HorizontalPodAutoscaler,
-        status: conditions::Status,
+        status: ConditionStatus,
     ) -> Option<&Condition> {
         stored_conditions(autoscaler)
             .iter()
@@ -99,7 +99,7 @@ impl<'a> Report<'a> {
         reason: &str,
         message: impl Into<String>,
     ) {
-        let status = conditions::Status::from(is_true);
+        let status = ConditionStatus::from(is_true);
         let old = kind.stored(self.autoscaler, status);
         let since = old
             .and_then(|old| old.last_transition_time.clone())

@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog::selector::LabelSelector;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 
 pub(crate) const KIND: Resource = Resource::JOB;
 
@@ -52,11 +52,9 @@ pub(crate) fn spec(job: &Job) -> &JobSpec {
 
 /// Returns the condition of this type if it is true.
 pub(crate) fn condition(status: &JobStatus, kind: ConditionType) -> Option<&JobCondition> {
-    status
-        .conditions
-        .iter()
-        .flatten()
-        .find(|condition| condition.type_ == kind.name() && condition.status == Status::True.name())
+    status.conditions.iter().flatten().find(|condition| {
+        condition.type_ == kind.name() && ConditionStatus::True.is(&condition.status)
+    })
 }
 
 /// Returns the final condition of a Job that has finished.

@@ -1,8 +1,8 @@
 //! Reads the health of Nodes.
 
 use k8s_openapi::api::core::v1::{Node, Taint};
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object::node_condition;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kontiki_rules::taints::{NOT_READY, UNREACHABLE};
 
 /// The effects of taints that controllers set or act on.
@@ -43,21 +43,21 @@ pub(crate) fn is_failure(taint: &Taint) -> bool {
 }
 
 /// Returns `None` if the node has no such condition.
-pub(crate) fn condition_status(node: &Node, kind: &str) -> Option<Status> {
-    Status::parse(&node_condition(node, kind)?.status)
+pub(crate) fn condition_status(node: &Node, kind: &str) -> Option<ConditionStatus> {
+    ConditionStatus::parse(&node_condition(node, kind)?.status)
 }
 
-pub(crate) fn ready_status(node: &Node) -> Option<Status> {
+pub(crate) fn ready_status(node: &Node) -> Option<ConditionStatus> {
     condition_status(node, "Ready")
 }
 
 pub(crate) fn is_ready(node: &Node) -> bool {
-    ready_status(node) == Some(Status::True)
+    ready_status(node) == Some(ConditionStatus::True)
 }
 
 /// Whether the node has been marked for its missing heartbeats.
 pub(crate) fn is_unknown(node: &Node) -> bool {
-    ready_status(node) == Some(Status::Unknown)
+    ready_status(node) == Some(ConditionStatus::Unknown)
 }
 
 pub(crate) fn taints_of(node: &Node) -> &[Taint] {

@@ -1,32 +1,13 @@
 //! Reads which ports of nodes Services and pods take.
 
-use k8s_openapi::api::core::v1::{Pod, Service, ServiceSpec};
+use k8s_openapi::api::core::v1::{Pod, Service};
 use kontiki_rules::containers;
-
-/// A Service's `spec.type`.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum ServiceType {
-    ClusterIp,
-    NodePort,
-    LoadBalancer,
-    ExternalName,
-}
-
-impl ServiceType {
-    pub(crate) fn of(spec: &ServiceSpec) -> Self {
-        match spec.type_.as_deref() {
-            Some("NodePort") => Self::NodePort,
-            Some("LoadBalancer") => Self::LoadBalancer,
-            Some("ExternalName") => Self::ExternalName,
-            _ => Self::ClusterIp,
-        }
-    }
-}
+use kontiki_rules::keywords::{Keyword, ServiceType};
 
 pub(crate) fn is_ours(service: &Service) -> bool {
     let spec = service.spec.as_ref();
     spec.is_some_and(|spec| {
-        ServiceType::of(spec) == ServiceType::LoadBalancer && spec.load_balancer_class.is_none()
+        ServiceType::LoadBalancer.is(&spec.type_) && spec.load_balancer_class.is_none()
     })
 }
 

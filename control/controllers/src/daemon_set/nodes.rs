@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 use kontiki_informers::object::Object;
 use kontiki_rules::affinity;
+use kontiki_rules::keywords::{Keyword, SelectorOperator};
 use kontiki_scheduler::filter::untolerated;
 
 use super::{Changes, View, event};
@@ -123,7 +124,7 @@ pub(crate) fn node_of(pod: &Pod) -> Option<&str> {
         .iter()
         .flat_map(|term| term.match_fields.iter().flatten());
     fields
-        .find(|field| field.key == NAME_FIELD && field.operator == "In")?
+        .find(|field| field.key == NAME_FIELD && SelectorOperator::In.is(&field.operator))?
         .values
         .as_ref()?
         .first()

@@ -7,9 +7,9 @@ use k8s_openapi::api::apps::v1::{
 };
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Failure;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use serde::Serialize;
 
 use super::revisions::Revisions;
@@ -84,11 +84,11 @@ impl Progress {
         }
     }
 
-    fn status(self) -> Status {
+    fn status(self) -> ConditionStatus {
         match self {
-            Self::Created | Self::Updated | Self::Complete => Status::True,
-            Self::CreationFailed | Self::TimedOut => Status::False,
-            Self::Paused | Self::Resumed => Status::Unknown,
+            Self::Created | Self::Updated | Self::Complete => ConditionStatus::True,
+            Self::CreationFailed | Self::TimedOut => ConditionStatus::False,
+            Self::Paused | Self::Resumed => ConditionStatus::Unknown,
         }
     }
 }
@@ -138,7 +138,7 @@ pub(crate) fn status(
     if available >= goal.replicas - goal.max_unavailable {
         conditions.set(
             ConditionType::Available,
-            Status::True,
+            ConditionStatus::True,
             "MinimumReplicasAvailable",
             "Deployment has minimum availability.",
         );
@@ -146,7 +146,7 @@ pub(crate) fn status(
         let why = "Deployment does not have minimum availability.";
         conditions.set(
             ConditionType::Available,
-            Status::False,
+            ConditionStatus::False,
             "MinimumReplicasUnavailable",
             why,
         );
@@ -166,7 +166,7 @@ pub(crate) fn status(
         match replica_failure(sets) {
             Some(failure) => conditions.set(
                 ConditionType::ReplicaFailure,
-                Status::True,
+                ConditionStatus::True,
                 failure.reason.as_deref().unwrap_or_default(),
                 failure.message.as_deref().unwrap_or_default(),
             ),
@@ -346,20 +346,30 @@ impl Conditions {
     }
 
     /// Returns the condition of this type if it has this status.
-    fn with_status(&self, kind: ConditionType, status: Status) -> Option<&DeploymentCondition> {
+    fn with_status(
+        &self,
+        kind: ConditionType,
+        status: ConditionStatus,
+    ) -> Option<&DeploymentCondition> {
         self.find(kind)
             .filter(|found| found.status.as_deref() == Some(status.name()))
     }
 
     /// Leaves a condition with the same status and reason as it is.
-    fn set(&mut self, kind: ConditionType, status: Status, reason: &str, message: &str) {
+    fn set(&mut self, kind: ConditionType, status: ConditionStatus, reason: &str, message: &str) {
         let same = self.with_status(kind, status);
         if same.is_none_or(|same| same.reason.as_deref() != Some(reason)) {
             self.refresh(kind, status, reason, message);
         }
     }
 
-    fn refresh(&mut self, kind: ConditionType, status: Status, reason: &str, message: &str) {
+    fn refresh(
+        &mut self,
+        kind: ConditionType,
+        status: ConditionStatus,
+        reason: &str,
+        message: &str,
+    ) {
         let now = Some(object::time(self.now));
         let since = match self.with_status(kind, status) {
             Some(same) => same.last_transition_time.clone(),

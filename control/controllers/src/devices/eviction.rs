@@ -8,11 +8,11 @@ use k8s_openapi::api::resource::v1::{
 };
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::Index;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object::{self, Object};
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_rules::devices;
 use kontiki_rules::events::EventRecord;
+use kontiki_rules::keywords::ConditionStatus;
 
 use super::EVICTION_CONTROLLER;
 use crate::cluster::devices::{NO_EXECUTE, allocated, bound_pods, claims_in_use, pool_of};
@@ -90,8 +90,14 @@ fn evict(pod: &Pod, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     if !is_marked(pod) {
         let message = "Device Taint manager: deleting due to NoExecute taint";
-        let mark =
-            pods::set_condition(pod, DISRUPTION_TARGET, Status::True, BY_TAINT, message, now);
+        let mark = pods::set_condition(
+            pod,
+            DISRUPTION_TARGET,
+            ConditionStatus::True,
+            BY_TAINT,
+            message,
+            now,
+        );
         plan.then([mark.into()]);
     }
 

@@ -9,10 +9,10 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::DeviceTaintRule;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object::{self, Object};
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_rules::devices;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -130,14 +130,14 @@ impl Controller for TaintRules {
         let (reason, message) = describe(cluster, rule, progress.evicted);
         // A new leader has evicted nothing, and keeps what the last one has completed.
         let is_settled =
-            |it: &Condition| reason == Reason::NotStarted && it.status == Status::False.name();
+            |it: &Condition| reason == Reason::NotStarted && ConditionStatus::False.is(&it.status);
         if current.is_some_and(|it| it.message == message || is_settled(it)) {
             return plan;
         }
 
         let wanted = Condition {
             type_: IN_PROGRESS.to_owned(),
-            status: Status::from(reason == Reason::PodsPendingEviction)
+            status: ConditionStatus::from(reason == Reason::PodsPendingEviction)
                 .name()
                 .to_owned(),
             reason: reason.name().to_owned(),

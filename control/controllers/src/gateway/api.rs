@@ -1,32 +1,10 @@
 //! Typed views of the Gateway API's objects, like those of [`kontiki_schema::typed`].
 //!
-//! These objects are custom resources, and their definitions may be of any release. A view copies
-//! nothing, and reads a field that is absent or of another type as its zero value, where a struct
-//! would fail as a whole.
+//! These objects are custom resources, and their definitions may be of any release.
 
-use kontiki_schema::json;
 use kontiki_schema::typed::{FromJson, Items, meta_v1};
+use kontiki_schema::views;
 use serde_json::Value;
-
-macro_rules! views {
-    ($($(#[$doc:meta])* $name:ident { $($method:ident $pointer:literal: $type:ty,)* })*) => {$(
-        $(#[$doc])*
-        #[derive(Clone, Copy)]
-        pub(super) struct $name<'a>(pub &'a Value);
-
-        impl<'a> FromJson<'a> for $name<'a> {
-            fn from_json(json: &'a Value) -> Self {
-                Self(json)
-            }
-        }
-
-        impl<'a> $name<'a> {
-            $(pub(super) fn $method(self) -> $type {
-                FromJson::from_json(json::pointer(self.0, $pointer).unwrap_or(&Value::Null))
-            })*
-        }
-    )*};
-}
 
 views! {
     ClassSpec {

@@ -1,8 +1,8 @@
 //! The statuses that the controller writes, and the reasons that the Gateway API defines for them.
 
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -51,7 +51,7 @@ pub(super) struct ParentStatus<'a> {
 pub(super) struct Condition {
     #[serde(rename = "type")]
     type_: &'static str,
-    status: Status,
+    status: ConditionStatus,
     pub reason: Reason,
     message: String,
     observed_generation: Option<i64>,
@@ -141,7 +141,7 @@ impl Report {
         type_: ConditionType,
         verdict: Verdict,
     ) -> Condition {
-        let status = Status::from(verdict.is_ok());
+        let status = ConditionStatus::from(verdict.is_ok());
         let (reason, message) = match verdict {
             Ok(()) => (type_.reason_if_true(), String::new()),
             Err(Problem { reason, message }) => (reason, message),

@@ -3,6 +3,7 @@
 use k8s_openapi::api::batch::v1::{JobSpec, PodFailurePolicyRule};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kontiki_informers::object::Object;
+use kontiki_rules::keywords::{ExitCodesOperator, Keyword};
 
 use crate::pods;
 
@@ -56,7 +57,7 @@ fn exit_code(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
                 .container_name
                 .as_ref()
                 .is_none_or(|only| only == name)
-            && wanted.values.contains(&code) == (wanted.operator == "In");
+            && wanted.values.contains(&code) == ExitCodesOperator::In.is(&wanted.operator);
         matches.then(|| {
             format!(
                 "Container {name} for pod {} failed with exit code {code}",

@@ -6,6 +6,7 @@
 use k8s_openapi::api::batch::v1::{JobStatus, SuccessPolicyRule};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::object;
+use kontiki_rules::keywords::{Keyword, RestartPolicy};
 
 use super::failure_policy::Consequence;
 use super::indexes::Indexes;
@@ -189,7 +190,7 @@ fn is_met(rule: &SuccessPolicyRule, succeeded: &Indexes, completions: i64) -> bo
 /// as failures.
 fn too_many_restarts(view: &View<'_>, limit: i64) -> bool {
     let template = view.spec.template.spec.as_ref();
-    if template.and_then(|spec| spec.restart_policy.as_deref()) != Some("OnFailure") {
+    if !RestartPolicy::OnFailure.is(template.and_then(|spec| spec.restart_policy.as_deref())) {
         return false;
     }
 

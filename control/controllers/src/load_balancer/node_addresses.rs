@@ -11,6 +11,7 @@ use kontiki_informers::cache::Index;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
 use kontiki_rules::ingress::{SOCKETS_ANNOTATION, sockets};
+use kontiki_rules::keywords::{Keyword, NodeAddressType};
 use kontiki_rules::load_balancer::PEER_PORT;
 
 use super::{age, ingress, local_nodes, nodes, requested};
@@ -174,8 +175,9 @@ fn served_at(node: &Node) -> impl Iterator<Item = &str> {
             .is_ok_and(|ip: IpAddr| ip.is_loopback())
     };
     let loopback = addresses.clone().find(is_loopback);
-    let internal =
-        addresses.filter(move |address| loopback.is_none() && address.type_ == "InternalIP");
+    let internal = addresses.filter(move |address| {
+        loopback.is_none() && NodeAddressType::InternalIp.is(&address.type_)
+    });
     loopback
         .into_iter()
         .chain(internal)

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Failure;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
 use kontiki_informers::ownership::Vertex;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 
 use crate::plan::Attempt;
 
@@ -92,8 +92,8 @@ impl Wording {
         now: Timestamp,
     ) -> NamespaceCondition {
         let (status, reason) = match message {
-            Some(_) => (Status::True, self.reason),
-            None => (Status::False, self.cleared_reason),
+            Some(_) => (ConditionStatus::True, self.reason),
+            None => (ConditionStatus::False, self.cleared_reason),
         };
         let since = self
             .find(old)
@@ -119,7 +119,7 @@ fn content_failure(old: &[NamespaceCondition], attempt: &Attempt) -> Option<Stri
             known
                 .message
                 .clone()
-                .filter(|_| known.status == Status::True.name())
+                .filter(|_| ConditionStatus::True.is(&known.status))
         }
         failure if failure.is_stale_cache() => None,
         failure => Some(format!(

@@ -11,12 +11,12 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, Taint, Toleration};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::Index;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_informers::{object, volumes};
 use kontiki_rules::events::EventRecord;
 use kontiki_rules::fencing;
+use kontiki_rules::keywords::{ConditionStatus, Keyword, TolerationOperator};
 use kontiki_rules::taints::{self, DEFAULT_TOLERATION_S};
 use parking_lot::Mutex;
 
@@ -116,9 +116,9 @@ impl Controller for Evictions {
 
         let unready_at = match ready_status(node) {
             _ if !pods::is_ready(pod) => None,
-            Some(Status::False) => Some(now),
+            Some(ConditionStatus::False) => Some(now),
             // A node that is back may report its pods before itself.
-            Some(Status::Unknown) => cluster.heartbeats.still_silent_at(node.name(), now),
+            Some(ConditionStatus::Unknown) => cluster.heartbeats.still_silent_at(node.name(), now),
             _ => None,
         };
         if unready_at.is_some_and(|at| at <= now) {
@@ -135,7 +135,7 @@ impl Controller for Evictions {
             None if is_marked(pod) => Plan::one(pods::set_condition(
                 pod,
                 DISRUPTION_TARGET,
-                Status::False,
+                ConditionStatus::False,
                 "",
                 "",
                 now,
@@ -208,7 +208,7 @@ fn eviction_at(
 pub(super) fn has_default_toleration(pod: &Pod, taint: &Taint) -> bool {
     let is_default = |toleration: &Toleration| {
         toleration.key.as_ref() == Some(&taint.key)
-            && toleration.operator.as_deref() == Some("Exists")
+            && TolerationOperator::Exists.is(&toleration.operator)
             && toleration.toleration_seconds == Some(DEFAULT_TOLERATION_S)
     };
     let mut matching = taints::matching(pod, taint).peekable();
@@ -243,7 +243,7 @@ fn mark_not_ready(pod: &Pod, now: Timestamp) -> Plan {
     let mut plan = Plan::one(pods::set_condition(
         pod,
         "Ready",
-        Status::False,
+        ConditionStatus::False,
         reason,
         message,
         now,
@@ -255,7 +255,15 @@ fn mark_not_ready(pod: &Pod, now: Timestamp) -> Plan {
 /// Records the decision to evict the pod.
 pub(super) fn mark(pod: &Pod, now: Timestamp) -> Step {
     let message = "Taint manager: deleting due to NoExecute taint";
-    pods::set_condition(pod, DISRUPTION_TARGET, Status::True, BY_TAINT, message, now).into()
+    pods::set_condition(
+        pod,
+        DISRUPTION_TARGET,
+        ConditionStatus::True,
+        BY_TAINT,
+        message,
+        now,
+    )
+    .into()
 }
 
 pub(super) fn is_marked(pod: &Pod) -> bool {

@@ -2,11 +2,11 @@
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_rules::events::EventRecord;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use serde_json::json;
 
 use super::{COMPONENT, NOT_READY, UNREACHABLE, failed_at};
@@ -90,7 +90,7 @@ fn mark_unknown(node: &Node, now: Timestamp) -> Vec<Step> {
         };
         let unknown = NodeCondition {
             type_: kind.into(),
-            status: Status::Unknown.name().into(),
+            status: ConditionStatus::Unknown.name().into(),
             reason: Some(reason.into()),
             message: Some(message.into()),
             last_heartbeat_time: known.and_then(|at| conditions[at].last_heartbeat_time.clone()),
@@ -133,10 +133,10 @@ impl OwnTaint {
 }
 
 fn own_taints(node: &Node, evicts: bool) -> [OwnTaint; 9] {
-    let is_unready = ready_status(node) == Some(Status::False);
+    let is_unready = ready_status(node) == Some(ConditionStatus::False);
     let is_unreachable = is_unknown(node);
     let is_cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
-    let has = |kind| condition_status(node, kind) == Some(Status::True);
+    let has = |kind| condition_status(node, kind) == Some(ConditionStatus::True);
 
     let no_schedule = |key, is_wanted| OwnTaint {
         key,

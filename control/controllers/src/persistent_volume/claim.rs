@@ -7,9 +7,10 @@ use kontiki_informers::action::Action;
 use kontiki_informers::cache::Index;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Target};
-use kontiki_informers::volumes::ClaimPhase;
+use kontiki_informers::volumes::claim_phase;
 use kontiki_informers::{object, volumes};
 use kontiki_rules::events::EventRecord;
+use kontiki_rules::keywords::ClaimPhase;
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::typed::core_v1;
 use serde::Serialize;
@@ -226,7 +227,7 @@ fn status(
     volume: Option<&PersistentVolume>,
 ) -> Option<Step> {
     let spec = volume.and_then(|volume| volume.spec.as_ref());
-    let stays_bound = volume.is_some() && ClaimPhase::of(claim) == Some(phase);
+    let stays_bound = volume.is_some() && claim_phase(claim) == Some(phase);
     let wanted = Status {
         phase,
         access_modes: spec.and_then(|spec| spec.access_modes.as_ref()),

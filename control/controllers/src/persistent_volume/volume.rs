@@ -5,9 +5,10 @@ use kontiki_informers::action::{Action, Failure};
 use kontiki_informers::cache::Index;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Target};
-use kontiki_informers::volumes::VolumePhase;
+use kontiki_informers::volumes::volume_phase;
 use kontiki_informers::{object, volumes};
 use kontiki_rules::annotations::VOLUME_USED;
+use kontiki_rules::keywords::VolumePhase;
 use kontiki_rules::local_volumes::node_of;
 use kontiki_rules::volumes::has_run;
 use serde_json::{Value, json};
@@ -144,7 +145,7 @@ fn policy(volume: &PersistentVolume) -> ReclaimPolicy {
 }
 
 fn is_in(volume: &PersistentVolume, phase: VolumePhase) -> bool {
-    VolumePhase::of(volume) == Some(phase)
+    volume_phase(volume) == Some(phase)
 }
 
 fn is_local(volume: &PersistentVolume) -> bool {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use http::Method;
 use kontiki_informers::cache::Change;
+use kontiki_rules::keywords::{ClaimPhase, Keyword, VolumePhase};
 use kontiki_schema::typed::core_v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kontiki_schema::typed::{apps_v1, batch_v1, meta_v1, metadata, policy_v1};
 use serde_json::Value;
@@ -122,10 +123,10 @@ fn check_volumes(api: &Api) -> Verdict {
             let volume = PersistentVolume::of(volume);
             volume.metadata().name() == claim.spec().volume_name()
                 && volume.spec().claim_ref().uid() == claim.metadata().uid()
-                && volume.status().phase() != "Released"
+                && !VolumePhase::Released.is(volume.status().phase())
         });
         never(
-            claim.status().phase() == "Bound" && !has_volume,
+            ClaimPhase::Bound.is(claim.status().phase()) && !has_volume,
             "leaves a bound claim without its volume",
         )?;
     }

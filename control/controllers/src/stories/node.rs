@@ -1,7 +1,7 @@
 //! The nodes, which treat a pod as its annotations say. `stories.py` defines them.
 
-use kontiki_informers::conditions::Status;
 use kontiki_informers::resource::{Resource, Target};
+use kontiki_rules::keywords::{ConditionStatus, Keyword, PodConditionType};
 use kontiki_schema::typed::core_v1::{Pod, PodStatus};
 use serde_json::{Value, json};
 
@@ -44,7 +44,8 @@ pub(super) fn has_ended(pod: &Value) -> bool {
 
 pub(super) fn is_ready(pod: &Value) -> bool {
     let mut conditions = Pod::of(pod).status().conditions().iter();
-    conditions.any(|it| it.type_() == "Ready" && it.status() == Status::True.name())
+    conditions
+        .any(|it| PodConditionType::Ready.is(it.type_()) && ConditionStatus::True.is(it.status()))
 }
 
 pub(super) fn is_on_node(pod: &Value) -> bool {
@@ -94,9 +95,9 @@ pub(super) fn next_request(pod: &Value) -> Option<Request> {
 fn status(pod: &Value, report: Report) -> Value {
     let now = format!("{:.0}", clock::now());
     let all = Pod::of(pod).status().conditions().iter();
-    let others = all.filter(|it| it.type_() != "Ready");
+    let others = all.filter(|it| !PodConditionType::Ready.is(it.type_()));
     let mut conditions: Vec<Value> = others.map(|it| it.json().clone()).collect();
-    let readiness = Status::from(report == Report::Ready);
+    let readiness = ConditionStatus::from(report == Report::Ready);
     conditions.push(json!({"type": "Ready", "status": readiness, "lastTransitionTime": now}));
 
     let mut status = json!({"phase": report.phase(), "conditions": conditions});

@@ -6,6 +6,7 @@
 
 use kontiki_rules::annotations::UNFENCED;
 use kontiki_rules::fencing;
+use kontiki_rules::keywords::{Keyword, KindName, TaintEffect, TolerationOperator};
 pub use kontiki_rules::taints::DEFAULT_TOLERATION_S;
 use kontiki_rules::taints::{NOT_READY, UNREACHABLE};
 use kontiki_schema::status::ApiError;
@@ -14,9 +15,6 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::catalog::core::node::TaintEffect;
-use crate::catalog::core::pod::types::TolerationOperator;
-use crate::keyword::Keyword;
 
 #[derive(Debug)]
 pub struct DefaultTolerationSeconds;
@@ -76,7 +74,9 @@ impl Plugin for DefaultTolerationSeconds {
 fn asks_for_fencing_late(old: core_v1::Pod<'_>, new: core_v1::Pod<'_>) -> bool {
     let delay = |pod: core_v1::Pod<'_>| {
         let owners = pod.metadata().owner_references();
-        owners.iter().find(|owner| owner.kind() == "StatefulSet")?;
+        owners
+            .iter()
+            .find(|owner| KindName::StatefulSet.is(owner.kind()))?;
 
         // Only these fields are converted, which spares this crate a parser of whole pods.
         let mut typed = fencing::Pod::default();

@@ -13,13 +13,12 @@ pub mod review;
 #[cfg(test)]
 mod testing;
 
+use kontiki_rules::keywords::{FailurePolicy, Keyword};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::admissionregistration_v1::ValidatingWebhook;
 use serde_json::{Value, json};
 
 use super::Attributes;
-use crate::catalog::admissionregistration::types::FailurePolicy;
-use crate::keyword::Keyword;
 
 /// What to do when a webhook or a policy cannot decide: `Fail` is the default.
 pub fn fails_closed(configuration: &Value) -> bool {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{self, core_v1};
@@ -11,7 +12,6 @@ use super::{Attributes, Operation, Plugin, View};
 use crate::catalog::core::limit_range::LimitType;
 use crate::catalog::json_fields::{items_mut, object_mut};
 use crate::catalog::pod_resources::{Amounts, Requirement, amounts, of_pod};
-use crate::keyword::Keyword;
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 

@@ -1,13 +1,12 @@
 //! PersistentVolumeClaimResize: only claims whose class supports it can grow.
 
+use kontiki_rules::keywords::{ClaimPhase, Keyword};
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{core_v1, storage_v1};
 use serde_json::Value;
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::catalog::core::persistent_volume_claim::ClaimPhase;
-use crate::keyword::Keyword;
 
 #[derive(Debug)]
 pub struct PersistentVolumeClaimResize;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{core_v1, meta_v1};
@@ -11,7 +12,6 @@ use super::{Attributes, Plugin, View};
 use crate::catalog::core::pod::types::OperatingSystem;
 use crate::catalog::json_fields::same;
 use crate::catalog::pod_resources::{Requirement, add, amounts, of_pod};
-use crate::keyword::Keyword;
 
 #[derive(Debug)]
 pub struct PodResizeValidator;

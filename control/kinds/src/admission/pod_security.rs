@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::keyword::{Keyword, keywords};
 
 mod baseline;
 mod checks;
@@ -50,7 +51,7 @@ const WORKLOADS: [(&str, &str, &str); 8] = [
 ];
 
 keywords! {
-    #[derive(Debug, PartialOrd, Ord)]
+    #[derive(PartialOrd, Ord)]
     enum Level {
         Privileged = "privileged",
         Baseline = "baseline",

@@ -1,12 +1,11 @@
 //! TaintNodesByCondition: no pod is scheduled to a new node before it is ready.
 
+use kontiki_rules::keywords::{Keyword, TaintEffect};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::{Attributes, Plugin, View};
-use crate::catalog::core::node::TaintEffect;
-use crate::keyword::Keyword;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 

@@ -1,5 +1,6 @@
 //! LabelSelectors: validation, matching, and selector syntax.
 
+use kontiki_rules::keywords::{Keyword, SelectorOperator};
 use kontiki_rules::labels::LabelTerm;
 use kontiki_rules::names;
 pub use kontiki_schema::selector::syntax;
@@ -9,17 +10,6 @@ use serde_json::{Value, json};
 
 use super::json_fields::or_none;
 use super::{checks, field_rules};
-use crate::keyword::{Keyword, keywords};
-
-keywords! {
-    /// Of a label selector, or of a quota's scope selector.
-    pub(crate) enum SelectorOperator {
-        In,
-        NotIn,
-        Exists,
-        DoesNotExist,
-    }
-}
 
 /// Validates a selector; absent ones are valid.
 pub fn validate(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {

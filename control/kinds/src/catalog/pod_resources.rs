@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use kontiki_rules::keywords::{Keyword, PodConditionReason, PodConditionType};
 use kontiki_rules::quantity::Quantity;
 use kontiki_rules::resources;
 use kontiki_schema::typed::{Entries, core_v1};
 use serde_json::Value;
-
-use crate::catalog::core::pod::types::{PodConditionReason, PodConditionType};
-use crate::keyword::Keyword;
 
 /// Amounts by resource name.
 pub(crate) type Amounts = BTreeMap<String, Quantity>;

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kontiki_rules::network::{Family, Network, Networks};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{metadata, networking_v1};
@@ -14,8 +15,6 @@ use serde_json::Value;
 
 use super::core::service;
 use super::{Claim, Context, Ranges, Taken};
-use crate::catalog::condition::ConditionStatus;
-use crate::keyword::Keyword;
 
 /// The ServiceCIDR that shows [`Ranges::services`].
 pub const DEFAULT: &str = "kubernetes";

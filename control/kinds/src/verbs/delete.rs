@@ -1,5 +1,7 @@
 //! Deletes objects, with preconditions, grace periods, finalizers and propagation to dependents.
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{self, meta_v1};
 use serde_json::{Value, json};
@@ -7,7 +9,6 @@ use serde_json::{Value, json};
 use super::update::is_finished;
 use crate::catalog::json_fields::set_meta;
 use crate::catalog::{Context, Kind};
-use crate::keyword::{Keyword, keywords};
 
 /// `DeleteOptions`, merged from body and query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

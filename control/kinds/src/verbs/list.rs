@@ -2,13 +2,14 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::status::{ApiError, FieldError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::catalog::Kind;
 use crate::catalog::selector::{FieldSelector, LabelSelector};
-use crate::keyword::{Keyword, keywords};
 
 /// Which revision a list or the initial state of a watch may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

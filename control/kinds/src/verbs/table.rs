@@ -1,5 +1,6 @@
 //! Server-side Tables and metadata-only objects.
 
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::TypeMeta;
 use serde_json::{Map, Value, json};
@@ -94,7 +95,7 @@ pub fn row(kind: &Kind, version: &str, object: &Value, include: Include, now: &s
 pub fn partial(object: &Value, version: &str) -> Value {
     let mut metadata = object.get("metadata").cloned().unwrap_or_else(|| json!({}));
     let type_ = TypeMeta::of(object);
-    if type_.kind() == "DaemonSet" && type_.api_version() == "apps/v1" {
+    if KindName::DaemonSet.is(type_.kind()) && type_.api_version() == "apps/v1" {
         crate::catalog::apps::daemon_set::hide_template_generation(&mut metadata);
     }
     json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata})

@@ -5,9 +5,9 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceRequestAllocationResult, ResourceClaim, ResourceClaimConsumerReference,
 };
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::conditions::Status;
 use kontiki_informers::object::{Object, seconds_after};
 use kontiki_rules::affinity;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 
 use crate::limits;
 
@@ -67,7 +67,7 @@ pub(crate) fn readiness(claim: &ResourceClaim, now: Timestamp) -> Readiness {
                     == (&result.driver, &result.pool, &result.device)
             })
             .flat_map(|status| status.conditions.iter().flatten())
-            .filter(|condition| condition.status == Status::True.name());
+            .filter(|condition| ConditionStatus::True.is(&condition.status));
         let find = |type_: &String| met.clone().find(|condition| condition.type_ == *type_);
 
         if let Some(failure) = result

@@ -13,6 +13,7 @@ use k8s_openapi::api::resource::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
+use kontiki_rules::keywords::{AllocationMode, Keyword};
 use kontiki_schema::cel::{self, Budget};
 use kontiki_schema::device_selector::{DeviceSelector as Program, SelectorError};
 
@@ -104,7 +105,7 @@ fn alternatives<'a>(
             };
 
             let count = $one.count.unwrap_or(1).max(1) as usize;
-            let is_all = $one.allocation_mode.as_deref() == Some("All");
+            let is_all = AllocationMode::All.is(&$one.allocation_mode);
             let selectors = $one.selectors.as_deref().unwrap_or_default();
 
             Alternative {

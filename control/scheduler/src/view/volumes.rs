@@ -17,8 +17,9 @@ use kontiki_informers::action::Action;
 use kontiki_informers::cache::{Change, Index, ObjectCache};
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
-use kontiki_informers::volumes::ClaimPhase;
+use kontiki_informers::volumes::claim_phase;
 use kontiki_informers::{capacity, object, volumes};
+use kontiki_rules::keywords::{AccessMode, ClaimPhase, Keyword};
 use kontiki_rules::kubelet::is_kubelet;
 use kontiki_rules::local_volumes::MOVE;
 use serde_json::json;
@@ -142,7 +143,7 @@ impl Storage {
                 None => format!("persistentvolumeclaim {name:?} not found"),
             })?;
 
-            if ClaimPhase::of(claim) == Some(ClaimPhase::Lost) {
+            if claim_phase(claim) == Some(ClaimPhase::Lost) {
                 let volume = volumes::volume_name(claim).unwrap_or_default();
                 return Err(format!(
                     "persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"
@@ -157,7 +158,7 @@ impl Storage {
 
             let is_exclusive = volumes::access_modes(claim)
                 .iter()
-                .any(|mode| mode == "ReadWriteOncePod");
+                .any(|mode| AccessMode::ReadWriteOncePod.is(mode));
             if is_exclusive {
                 found.is_taken |= is_in_use(&key);
                 found.exclusive.insert(key);
@@ -449,7 +450,7 @@ impl Storage {
 
 /// The controller writes the phase after the binding. Clients expect it once the pod has its node.
 fn awaits_phase(claim: &PersistentVolumeClaim) -> bool {
-    ClaimPhase::of(claim) == Some(ClaimPhase::Pending)
+    claim_phase(claim) == Some(ClaimPhase::Pending)
         && claim.annotation(volumes::BOUND_BY_CONTROLLER).is_some()
 }
 

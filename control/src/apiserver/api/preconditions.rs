@@ -6,6 +6,7 @@
 use kontiki_kinds::catalog;
 use kontiki_kinds::catalog::core::pod::binding;
 use kontiki_kinds::verbs::{NamespaceState, check_namespace};
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_scheduler::epoch;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::metadata;
@@ -13,7 +14,6 @@ use serde_json::Value;
 
 use super::commit::Commit;
 use super::{Api, ObjectKey};
-use crate::known::KindName;
 use crate::limits;
 use crate::storage::Precondition;
 
@@ -125,9 +125,8 @@ impl Api {
             return Ok(None);
         };
         let mut owners = metadata(object).owner_references().iter();
-        let owner = owners.find(|owner| {
-            owner.controller() == Some(true) && KindName::parse(owner.kind()) == Some(KindName::Job)
-        });
+        let owner =
+            owners.find(|owner| owner.controller() == Some(true) && KindName::Job.is(owner.kind()));
         let Some(owner) = owner else {
             return Ok(None);
         };

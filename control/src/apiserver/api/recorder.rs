@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_rules::keywords::{ConditionStatus, Keyword, RestartPolicy};
 use kontiki_schema::status::{ApiError, qualified_resource};
 use kontiki_schema::typed::{self, batch_v1, core_v1};
 use serde_json::Value;
@@ -17,7 +18,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::journal::Journal;
 use super::{ObjectKey, WriteOptions};
-use crate::apiserver::conditions::ConditionStatus;
 use crate::apiserver::subresource::Subresource;
 use crate::history::record::{Pool, RecordKey, is_recorded, last_expired, weight};
 use crate::history::{Provenance, Subject, Verb, Write, delta};
@@ -318,7 +318,7 @@ fn is_finished(group: &str, resource: &str, object: &Value) -> bool {
         ("", "pods") => {
             let pod = core_v1::Pod::of(object);
             matches!(pod.status().phase(), "Succeeded" | "Failed")
-                && pod.spec().restart_policy() != "Always"
+                && !RestartPolicy::Always.is(pod.spec().restart_policy())
         }
         ("batch", "jobs") => {
             batch_v1::Job::of(object)
@@ -327,7 +327,7 @@ fn is_finished(group: &str, resource: &str, object: &Value) -> bool {
                 .iter()
                 .any(|condition| {
                     matches!(condition.type_(), "Complete" | "Failed")
-                        && ConditionStatus::parse(condition.status()) == ConditionStatus::True
+                        && ConditionStatus::True.is(condition.status())
                 })
         }
         _ => false,

@@ -19,6 +19,7 @@ use kontiki_auth::authentication::user;
 use kontiki_auth::join_token;
 use kontiki_auth::pki::{ClusterPki, PkiError, ServerKeys, fingerprints, pem};
 use kontiki_kinds::catalog::User;
+use kontiki_rules::keywords::NodeConditionType;
 use kontiki_rules::names;
 use kontiki_schema::status::ApiError;
 use parking_lot::Mutex;
@@ -29,7 +30,7 @@ use super::gate::Gate;
 use super::{HandlerResult, respond};
 use crate::apiserver::api::{Api, ObjectKey};
 use crate::apiserver::bootstrap::SERVERS;
-use crate::apiserver::conditions::NodeCondition;
+use crate::apiserver::conditions::has_condition;
 use crate::apiserver::revocation::records;
 use crate::cluster_settings::{self, CLUSTER_DOMAIN, DISABLE, Flags, conflict_of_joiner};
 use crate::join::client::messages::{
@@ -302,7 +303,7 @@ impl Joins {
         let key = ObjectKey::core("nodes", None, node_name);
 
         match self.api.get(key).await {
-            Ok(node) => Ok(NodeCondition::Ready.holds_for(&node)),
+            Ok(node) => Ok(has_condition(&node, NodeConditionType::Ready)),
             Err(error) if error.code == 404 => Ok(false),
             Err(error) => Err(error),
         }

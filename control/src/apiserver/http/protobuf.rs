@@ -13,13 +13,13 @@ use http_body_util::BodyExt as _;
 use kontiki_schema::Gvk;
 use kontiki_schema::protobuf;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::views;
 use serde_json::Value;
 
 use super::body::blocking;
 use super::negotiate::{JSON, YAML, not_acceptable};
 use super::{respond, seats};
 use crate::object::AnyObject;
-use crate::views::views;
 
 pub(super) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 pub(super) const STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use kontiki_rules::keywords::{Keyword, ServiceType};
 
 use super::message::{A, AAAA, ANY, CNAME, Data, Name, Record, SRV};
 use crate::limits::{DNS_ALIASES_MAX, DNS_TARGETS_MAX};
@@ -235,7 +236,7 @@ impl Answerer<'_> {
         let Some(spec) = &self.service.spec else {
             return Outcome::NoSuchName;
         };
-        if spec.type_.as_deref() == Some("ExternalName") {
+        if ServiceType::ExternalName.is(&spec.type_) {
             return match &spec.external_name {
                 Some(target) if rest.is_empty() => self.alias(target),
                 _ => Outcome::NoSuchName,

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::ServiceSpec;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kontiki_rules::keywords::{Keyword, ServiceType};
 
 use super::endpoints::{Unavailable, is_meant};
 use super::{Backend, Port};
@@ -38,7 +39,7 @@ pub(crate) fn follow(
         let spec = objects
             .get(name)
             .and_then(|entry| entry.service.as_ref()?.spec.as_ref());
-        let Some(spec) = spec.filter(|spec| spec.type_.as_deref() == Some("ExternalName")) else {
+        let Some(spec) = spec.filter(|spec| ServiceType::ExternalName.is(&spec.type_)) else {
             return Ok(backend);
         };
 

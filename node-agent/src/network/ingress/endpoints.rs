@@ -4,6 +4,7 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::ServicePort;
+use kontiki_rules::keywords::{Keyword, ServiceType};
 
 use super::{Backend, Port};
 use crate::network::services::objects::Objects;
@@ -46,7 +47,7 @@ pub(crate) fn endpoints(
     if service
         .spec
         .as_ref()
-        .is_some_and(|spec| spec.type_.as_deref() == Some("ExternalName"))
+        .is_some_and(|spec| ServiceType::ExternalName.is(&spec.type_))
     {
         return Err("the Service is an ExternalName, which Gateways do not follow");
     }

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_rules::keywords::{ConditionStatus, Keyword, NodeAddressType};
 use kontiki_rules::kubelet::is_kubelet_runtime;
 use kube::core::ClusterResourceScope;
 use kube::{Resource, ResourceExt as _};
@@ -98,7 +99,7 @@ impl Node {
             .status
             .addresses
             .iter()
-            .filter(|address| address.kind == "InternalIP");
+            .filter(|address| NodeAddressType::InternalIp.is(&address.kind));
         addresses
             .filter_map(|address| address.address.parse::<IpAddr>().ok())
             .find(IpAddr::is_ipv4)
@@ -127,7 +128,7 @@ impl Node {
         let port = u16::try_from(self.status.daemon_endpoints.kubelet_endpoint.port).ok();
         let holds = |kind: &str| {
             let mut conditions = self.status.conditions.iter();
-            conditions.any(|it| it.kind == kind && it.status == "True")
+            conditions.any(|it| it.kind == kind && ConditionStatus::True.is(&it.status))
         };
         Some(Location {
             node,

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::keywords::{Keyword, SessionAffinity, TrafficPolicy};
 use kontiki_rules::network::limits::{SERVICE_FRONTENDS_MAX, SERVICE_SOURCES_MAX};
 use kontiki_rules::network::{Family, Network};
 use kontiki_rules::parts::{Disabled, Part};
@@ -193,13 +194,13 @@ fn add_port(
         ..endpoints.route(is_local)
     };
 
-    let is_local = spec.internal_traffic_policy.as_deref() == Some("Local");
+    let is_local = TrafficPolicy::Local.is(&spec.internal_traffic_policy);
     out.insert(
         frontend(Origin::Inside, cluster_ip, number),
         route(Owner::Service, is_local),
     );
 
-    let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
+    let is_local = TrafficPolicy::Local.is(&spec.external_traffic_policy);
     let any = External {
         address: Family::of(cluster_ip).unspecified(),
         owner: Owner::Others,
@@ -336,16 +337,18 @@ fn external_addresses(
 }
 
 fn affinity_s(spec: &ServiceSpec) -> Option<u32> {
-    (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
-        let config = spec
-            .session_affinity_config
-            .as_ref()
-            .and_then(|config| config.client_ip.as_ref());
-        let timeout_s = config
-            .and_then(|client| client.timeout_seconds)
-            .unwrap_or(AFFINITY_DEFAULT_S);
-        u32::try_from(timeout_s).unwrap_or(0).max(1)
-    })
+    SessionAffinity::ClientIp
+        .is(&spec.session_affinity)
+        .then(|| {
+            let config = spec
+                .session_affinity_config
+                .as_ref()
+                .and_then(|config| config.client_ip.as_ref());
+            let timeout_s = config
+                .and_then(|client| client.timeout_seconds)
+                .unwrap_or(AFFINITY_DEFAULT_S);
+            u32::try_from(timeout_s).unwrap_or(0).max(1)
+        })
 }
 
 /// Whether nodes answer for this Service themselves. With a selector, it belongs to a DNS server

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::keywords::{Keyword, PodPhase};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -39,7 +40,7 @@ impl PodTable {
             .borrow()
             .phase
             .as_deref()
-            .is_none_or(|phase| phase == "Pending");
+            .is_none_or(|phase| PodPhase::Pending.is(phase));
         #[allow(clippy::disallowed_methods, reason = "reads the clock")]
         let pending_since = is_pending.then(Instant::now);
         let timeline = Timeline::of(&pod);

@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::keywords::{Keyword, PodConditionReason, PodConditionType};
 use kube::Client;
 use kube::runtime::watcher::{self, Event};
 use tokio::sync::{mpsc, oneshot};
@@ -539,7 +540,8 @@ fn is_marked_not_ready(pod: &Pod) -> bool {
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| {
-        condition.type_ == "Ready" && condition.reason.as_deref() == Some("NodeNotReady")
+        PodConditionType::Ready.is(&condition.type_)
+            && PodConditionReason::NodeNotReady.is(&condition.reason)
     })
 }
 

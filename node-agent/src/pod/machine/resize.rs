@@ -5,6 +5,7 @@
 
 use k8s_openapi::api::core::v1::{PodSpec, ResourceRequirements};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::keywords::{Keyword, ResizeRestart};
 
 use super::{Machine, Next, Sandbox, Step};
 use crate::pod::backoff::Retry;
@@ -186,7 +187,7 @@ impl Machine {
                     "cpu" => cpu(&present) != cpu(&wanted),
                     _ => memory(&present) != memory(&wanted),
                 };
-                is_changed && policy.restart_policy == "RestartContainer"
+                is_changed && ResizeRestart::RestartContainer.is(&policy.restart_policy)
             })
     }
 

@@ -3,6 +3,7 @@
 
 use k8s_openapi::api::core::v1::LifecycleHandler;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kontiki_rules::keywords::{ContainerReason, Keyword};
 
 use super::{Activity, Machine, Next, PostStart, RunState, Sandbox, Step, Volumes};
 use crate::pod::backoff::after;
@@ -244,7 +245,7 @@ impl Machine {
                 ..
             }
         );
-        if failure.reason != "ErrImagePull" || !is_shown_as_error {
+        if !ContainerReason::ErrImagePull.is(failure.reason) || !is_shown_as_error {
             return;
         }
 

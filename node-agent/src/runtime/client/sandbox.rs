@@ -385,7 +385,8 @@ fn check(plan: &SandboxPlan) -> Result<(), RuntimeError> {
             "hostUsers: false needs the built-in runtime".to_owned(),
         ));
     }
-    crate::runtime::sysctl::check(plan).map_err(RuntimeError::InvalidPlan)?;
+    crate::runtime::sysctl::check(plan)
+        .map_err(|why| RuntimeError::InvalidPlan(why.to_string()))?;
     match plan.tmpfs.keys().find(|name| !plain(name)) {
         Some(name) => Err(RuntimeError::InvalidPlan(format!(
             "tmpfs name {name:?} has invalid characters"

@@ -105,7 +105,7 @@ impl EmptySandbox {
         }
 
         // The pod's own come after the defaults, which they override.
-        sysctl::check(plan).map_err(RuntimeError::Refused)?;
+        sysctl::check(plan).map_err(|why| RuntimeError::Refused(why.to_string()))?;
         for (name, value) in &plan.sysctls {
             sysctl::set(name, value)?;
         }

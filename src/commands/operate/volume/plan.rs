@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use kontiki_admin::api;
 use kontiki_rules::affinity;
 use kontiki_rules::annotations::VOLUME_DIRECTORY;
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_rules::local_volumes::{HOSTNAME, Move, VolumeCopy, directory_of, host_of, node_of};
 use kube::ResourceExt as _;
 
@@ -153,7 +154,7 @@ fn ensure_movable(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> R
 
     let owners = claim.owner_references();
     ensure!(
-        owners.iter().all(|owner| owner.kind != "Pod"),
+        owners.iter().all(|owner| !KindName::Pod.is(&owner.kind)),
         "the volume is ephemeral, so it ends with its pod"
     );
     Ok(())

@@ -7,6 +7,7 @@ use anyhow::Result;
 use k8s_openapi::api::core::v1::Node;
 use kontiki_admin::retries;
 use kontiki_node_agent::health;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
@@ -124,8 +125,8 @@ impl Up<'_> {
 /// What the agent says of its parts that have failed, such as a directory that can hold no pod.
 fn failed_parts(node: &Node) -> Option<String> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
-    let degraded = conditions
-        .iter()
-        .find(|condition| condition.type_ == health::CONDITION && condition.status == "True")?;
+    let degraded = conditions.iter().find(|condition| {
+        condition.type_ == health::CONDITION && ConditionStatus::True.is(&condition.status)
+    })?;
     degraded.message.clone()
 }

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use kontiki_kinds::admission::View;
 use kontiki_kinds::catalog::service_ranges;
 use kontiki_rules::annotations::WIREGUARD_KEY;
+use kontiki_rules::keywords::{ConditionStatus, Keyword, NodeConditionType};
 use kontiki_schema::typed::{core_v1, metadata};
 use serde_json::Value;
 
@@ -70,7 +71,8 @@ fn key(node: &Value) -> Option<&str> {
 
 fn is_ready(node: &Value) -> bool {
     let mut conditions = core_v1::Node::of(node).status().conditions().iter();
-    conditions.any(|it| it.type_() == "Ready" && it.status() == "True")
+    conditions
+        .any(|it| NodeConditionType::Ready.is(it.type_()) && ConditionStatus::True.is(it.status()))
 }
 
 fn addresses(node: &Value) -> BTreeSet<IpAddr> {

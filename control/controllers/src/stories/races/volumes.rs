@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kontiki_informers::resource::Resource;
+use kontiki_rules::keywords::{ClaimPhase, Keyword};
 use kontiki_schema::typed::core_v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::Value;
 
@@ -40,7 +41,7 @@ fn pending_claims(run: &Trace) -> BTreeSet<Id> {
     let pending = run
         .after
         .iter()
-        .filter(|it| PersistentVolumeClaim::of(it).status().phase() == "Pending");
+        .filter(|it| ClaimPhase::Pending.is(PersistentVolumeClaim::of(it).status().phase()));
     pending
         .filter_map(|it| id_if(it, &[Resource::PERSISTENT_VOLUME_CLAIM]))
         .collect()

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::typed::{self, Items, admissionregistration_v1 as v1};
 use serde_json::Value;
 
@@ -10,7 +11,6 @@ use crate::admission::{Attributes, Operation, View};
 use crate::catalog::Kind;
 use crate::catalog::admissionregistration::types::MatchPolicy;
 use crate::catalog::selector::LabelSelector;
-use crate::keyword::Keyword;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{TypeMeta, admission_v1, admissionregistration_v1, meta_v1};
 use kontiki_schema::{Gvk, patch, strict};
@@ -14,7 +15,6 @@ use crate::admission::{Attributes, Operation};
 use crate::catalog::Kind;
 use crate::catalog::admissionregistration::types::PatchType;
 use crate::catalog::json_fields::text;
-use crate::keyword::Keyword;
 use crate::verbs::{DryRun, check_type_of, drop_absent, prune};
 
 const V1: &str = "admission.k8s.io/v1";

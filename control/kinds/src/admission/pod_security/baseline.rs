@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::sysctls::SAFE_SYSCTLS;
 
 use super::checks::{Subject, Violation, named, plural, quoted, quoted_set};
 use crate::catalog::core::pod::types::ProfileType;
-use crate::keyword::Keyword;
 
 const CAPABILITIES: [&str; 13] = [
     "AUDIT_WRITE",

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::typed::{Entries, core_v1};
 
 use super::{Level, Standard, baseline, restricted};
 use crate::catalog::core::pod::types::OperatingSystem;
-use crate::keyword::Keyword;
 
 /// Why a pod does not meet a standard.
 #[derive(Debug, PartialEq, Eq)]

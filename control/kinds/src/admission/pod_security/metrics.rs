@@ -1,10 +1,10 @@
 //! Counts the decisions of PodSecurity, with upstream's names and labels.
 
 use kontiki_encodings::metrics::{Metric, Page};
+use kontiki_rules::keywords::Keyword;
 
 use super::{Decision, Level, Mode, PREFIX, Standard};
 use crate::admission::{Attributes, Operation};
-use crate::keyword::Keyword;
 
 /// Versions after 1.37 share a label, because each owner of a namespace can choose any.
 const MINOR_MAX: u32 = 37;

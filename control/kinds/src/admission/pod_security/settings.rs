@@ -2,12 +2,12 @@
 //! from all policies.
 
 use kontiki_encodings::invalid::Invalid;
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::names;
 use kontiki_schema::typed::{TypeMeta, core_v1};
 use serde_json::Value;
 
 use super::{LEVELS, Level, Mode, Policy, Standard, VERSIONS, parse_version};
-use crate::keyword::Keyword;
 
 const GROUP: &str = "pod-security.admission.config.k8s.io";
 

@@ -1,13 +1,12 @@
 //! Scopes: quotas for some of the pods and claims only.
 
+use kontiki_rules::keywords::{Keyword, SelectorOperator};
 use kontiki_rules::resources::QosClass;
 use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
 use crate::catalog::core::pod::qos;
 use crate::catalog::core::resource_quota::QuotaScope;
-use crate::catalog::label_selector::SelectorOperator;
-use crate::keyword::Keyword;
 
 /// All that scopes can ask about an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kontiki_rules::keywords::{Keyword, PodPhase, ServiceType};
 use kontiki_rules::quantity::{Format, Quantity};
 use kontiki_schema::status::qualified_resource;
 use kontiki_schema::typed::core_v1;
@@ -9,8 +10,6 @@ use serde_json::Value;
 
 use super::devices;
 use crate::catalog::core::persistent_volume::class_name;
-use crate::catalog::core::pod::types::PodPhase;
-use crate::catalog::core::service::types::ServiceType;
 use crate::catalog::pod_resources::{Amounts, Requirement, amounts, of_running_pod};
 
 /// Kinds that quotas can name without `count/`.
@@ -84,7 +83,7 @@ pub(crate) fn of_object(group: &str, resource: &str, object: &Value) -> Amounts 
         ("", "pods") => {
             // A finished pod counts only as an object.
             let pod = core_v1::Pod::of(object);
-            if !PodPhase::of(pod).is_some_and(PodPhase::is_terminal) {
+            if !PodPhase::parse(pod.status().phase()).is_some_and(PodPhase::is_terminal) {
                 let requests = of_running_pod(pod, Requirement::Requests);
                 let limits = of_running_pod(pod, Requirement::Limits);
                 usage.extend(compute(&requests, &limits));
@@ -151,7 +150,7 @@ fn storage(claim: core_v1::PersistentVolumeClaim<'_>) -> Amounts {
 }
 
 fn ports(service: core_v1::Service<'_>) -> Amounts {
-    let kind = ServiceType::of(service.spec());
+    let kind = ServiceType::parse(service.spec().type_());
     let ports = service.spec().ports();
     let chosen = ports.iter().filter(|port| port.node_port() != 0).count();
     let allocates = service.spec().allocate_load_balancer_node_ports() != Some(false);

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use kontiki_rules::keywords::{FailurePolicy, Keyword};
 use kontiki_rules::names;
 use kontiki_schema::cel::{RESERVED_WORDS, Type};
 use kontiki_schema::status::FieldError;
@@ -10,11 +11,10 @@ use serde_json::{Value, json};
 
 use super::reserved;
 use super::rules::{self, REINVOCATION_POLICIES};
-use super::types::{FailurePolicy, PatchType};
+use super::types::PatchType;
 use crate::catalog::expressions::{self, Scope};
 use crate::catalog::json_fields::{object_mut, set_default};
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
-use crate::keyword::Keyword;
 
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const ANNOTATIONS_MAX: usize = 20;

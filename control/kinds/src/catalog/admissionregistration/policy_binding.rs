@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::admissionregistration_v1;
@@ -12,7 +13,6 @@ use super::types::{NotFoundAction, ValidationAction};
 use super::{reserved, rules};
 use crate::catalog::json_fields::object_mut;
 use crate::catalog::{Column, Strategy, age_cell, checks, label_selector, name_cell, published};
-use crate::keyword::Keyword;
 
 #[derive(Debug)]
 pub(crate) struct PolicyBinding {

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::names;
 use kontiki_schema::cel::Type;
 use kontiki_schema::status::FieldError;
@@ -12,7 +13,6 @@ use super::types::MatchPolicy;
 use crate::catalog::expressions::{self, Scope};
 use crate::catalog::json_fields::{items_mut, object_mut, set_default};
 use crate::catalog::{checks, label_selector};
-use crate::keyword::Keyword;
 
 pub(super) const REINVOCATION_POLICIES: [&str; 2] = ["IfNeeded", "Never"];
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];

@@ -1,14 +1,8 @@
 //! What webhooks, policies and bindings say in strings. Validation and admission both read them.
 
-use crate::keyword::keywords;
+use kontiki_rules::keywords;
 
 keywords! {
-    /// What happens to a write on which a webhook or a policy cannot decide.
-    pub(crate) enum FailurePolicy {
-        Fail,
-        Ignore,
-    }
-
     /// Whether a rule also covers writes to other versions of its resources.
     pub(crate) enum MatchPolicy {
         Equivalent,

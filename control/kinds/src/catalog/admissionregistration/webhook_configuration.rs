@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use kontiki_rules::keywords::{FailurePolicy, Keyword};
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{TypeMeta, admissionregistration_v1};
@@ -10,13 +11,12 @@ use serde_json::{Value, json};
 
 use super::reserved;
 use super::rules::{self, REINVOCATION_POLICIES};
-use super::types::{FailurePolicy, MatchPolicy};
+use super::types::MatchPolicy;
 use crate::catalog::expressions::Scope;
 use crate::catalog::json_fields::{items_mut, set_default};
 use crate::catalog::{
     Column, Strategy, age_cell, checks, field_rules, label_selector, name_cell, published,
 };
-use crate::keyword::Keyword;
 
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];

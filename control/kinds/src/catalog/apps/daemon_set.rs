@@ -1,5 +1,7 @@
 //! DaemonSet: one pod on each matching node.
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{apps_v1, meta_v1};
 use serde_json::{Value, json};
@@ -10,7 +12,6 @@ use crate::catalog::field_rules::{self, immutable, none_negative, not_negative};
 use crate::catalog::json_fields::{is_set, keep_field, labels_text, object_mut, same};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell};
-use crate::keyword::{Keyword, keywords};
 
 /// Counts changes of the pod template. Older versions of the API had a field for it.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";

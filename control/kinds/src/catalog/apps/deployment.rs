@@ -1,5 +1,7 @@
 //! Deployment: replaces pods step by step when their template changes.
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{self, apps_v1, autoscaling_v1};
 use serde_json::{Value, json};
@@ -10,7 +12,6 @@ use crate::catalog::field_rules::{self, immutable, not_negative};
 use crate::catalog::json_fields::{keep_field, same};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell, scale};
-use crate::keyword::{Keyword, keywords};
 
 keywords! {
     enum UpdateStrategy {

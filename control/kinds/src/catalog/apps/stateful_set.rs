@@ -1,5 +1,7 @@
 //! StatefulSet: pods with stable names and their own volumes.
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::names;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{apps_v1, autoscaling_v1, core_v1};
@@ -12,7 +14,6 @@ use crate::catalog::{
     AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, int_or_percent,
     name_cell, scale,
 };
-use crate::keyword::{Keyword, keywords};
 
 keywords! {
     enum UpdateStrategy {

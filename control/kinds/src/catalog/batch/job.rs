@@ -2,13 +2,14 @@
 
 use std::borrow::Cow;
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::{CompletionMode, ConditionStatus, Keyword};
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{batch_v1, core_v1};
 use serde_json::{Value, json};
 
-use super::job_spec::{self, CompletionMode};
-use crate::catalog::condition::ConditionStatus;
+use super::job_spec::{self};
 use crate::catalog::core::pod::annotations;
 use crate::catalog::core::pod_template::{self, name_warning};
 use crate::catalog::field_rules::{immutable, none_negative};
@@ -17,7 +18,6 @@ use crate::catalog::{
     AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age, age_cell, json_fields, label_selector,
     name_cell,
 };
-use crate::keyword::{Keyword, keywords};
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 const NAME_LABEL: &str = "batch.kubernetes.io/job-name";

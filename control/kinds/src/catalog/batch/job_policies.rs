@@ -2,14 +2,13 @@
 
 use std::collections::HashSet;
 
+use kontiki_rules::keywords::{ConditionStatus, ExitCodesOperator, Keyword};
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, batch_v1};
 use serde_json::json;
 
-use crate::catalog::condition::ConditionStatus;
 use crate::catalog::field_rules::{invalid_whole, not_negative};
-use crate::keyword::{Keyword, keywords};
 
 const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
@@ -17,13 +16,6 @@ const CONDITIONS_MAX: usize = 20;
 const INDEXES_SIZE_MAX: usize = 64 * 1024;
 
 const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
-
-keywords! {
-    enum ExitCodesOperator {
-        In,
-        NotIn,
-    }
-}
 
 /// Why a list of indexes is malformed, in upstream's words.
 #[derive(Debug, thiserror::Error)]

@@ -1,5 +1,6 @@
 //! Validation of job specs, in Jobs and in the template of CronJobs.
 
+use kontiki_rules::keywords::{CompletionMode, Keyword};
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::batch_v1;
 
@@ -7,7 +8,6 @@ use super::job_policies::{pod_failure_policy, success_policy};
 use crate::catalog::checks;
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::none_negative;
-use crate::keyword::{Keyword, keywords};
 
 const PARALLELISM_MAX: i64 = 100_000;
 const FAILED_INDEXES_MAX: i64 = 100_000;
@@ -15,14 +15,6 @@ const FAILED_INDEXES_MAX: i64 = 100_000;
 const MANY_COMPLETIONS: i64 = 100_000;
 const MANY_COMPLETIONS_MAX: i64 = 10_000;
 const MANAGED_BY_SIZE_MAX: usize = 63;
-
-keywords! {
-    pub(super) enum CompletionMode {
-        NonIndexed,
-        /// Each pod has an index, and each index must succeed once.
-        Indexed,
-    }
-}
 
 /// Validates everything but the selector.
 pub(super) fn validate(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {

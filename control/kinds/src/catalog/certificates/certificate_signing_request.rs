@@ -9,17 +9,17 @@ use std::collections::{HashMap, HashSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, certificates_v1};
 use kontiki_tls::x509::{Certificate, Request, pem};
 use serde_json::{Map, Value, json};
 
-use crate::catalog::condition::ConditionStatus;
 use crate::catalog::json_fields::{items_mut, keep_field, object_mut, or_none, set_default};
 use crate::catalog::{
     Column, Context, Strategy, Target, age, age_cell, checks, name_cell, published,
 };
-use crate::keyword::{Keyword, keywords};
 
 const LIFETIME_MIN_S: i64 = 600;
 const USAGES: [&str; 23] = [

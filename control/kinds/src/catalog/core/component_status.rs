@@ -1,12 +1,11 @@
 //! ComponentStatus: the health of a part of the control plane. It is not stored, but checked for
 //! each request.
 
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
-use crate::catalog::condition::ConditionStatus;
 use crate::catalog::{Column, NAME_COLUMN, Strategy, name_cell};
-use crate::keyword::Keyword;
 
 static COLUMNS: [Column; 4] = [
     NAME_COLUMN,

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::names;
 use kontiki_rules::quantity::{self, Quantity};
 use kontiki_schema::status::FieldError;
@@ -12,7 +14,6 @@ use serde_json::Value;
 use crate::catalog::core::resource_names;
 use crate::catalog::json_fields::{entries, is_set, items_mut, object_mut, set_default};
 use crate::catalog::{CREATED_AT_COLUMNS, Column, Context, Strategy, checks, created_at_cells};
-use crate::keyword::{Keyword, keywords};
 
 const LISTS: [&str; 5] = [
     "max",

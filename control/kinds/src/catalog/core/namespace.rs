@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 
+use kontiki_rules::keywords;
 use kontiki_rules::names;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{self, core_v1};
@@ -14,7 +15,6 @@ use serde_json::Value;
 use crate::catalog::json_fields::keep_field;
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, checks, json_fields, name_cell};
-use crate::keyword::keywords;
 
 /// Namespaces that cannot be deleted.
 pub const PROTECTED: [&str; 3] = ["default", "kube-system", "kube-public"];

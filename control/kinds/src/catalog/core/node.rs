@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};
 
+use kontiki_rules::keywords::{ConditionStatus, Keyword, NodeConditionType, TaintEffect};
 use kontiki_rules::names;
 use kontiki_rules::network::Network;
 use kontiki_rules::quantity;
@@ -10,24 +11,13 @@ use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{Items, core_v1};
 use serde_json::{Value, json};
 
-use crate::catalog::condition::ConditionStatus;
 use crate::catalog::json_fields::or_none;
 use crate::catalog::{
     AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, Strategy, Taken, age_cell, checks,
     field_rules, json_fields, name_cell,
 };
-use crate::keyword::{Keyword, keywords};
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
-
-keywords! {
-    /// What a taint does to the pods that do not tolerate it.
-    pub(crate) enum TaintEffect {
-        NoSchedule,
-        PreferNoSchedule,
-        NoExecute,
-    }
-}
 
 pub(super) const CIDR_RULE: &str =
     "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
@@ -318,7 +308,7 @@ fn status(node: core_v1::Node<'_>) -> String {
         .status()
         .conditions()
         .iter()
-        .find(|condition| condition.type_() == "Ready");
+        .find(|condition| NodeConditionType::Ready.is(condition.type_()));
     let state = match ready.map(|condition| ConditionStatus::True.is(condition.status())) {
         Some(true) => "Ready",
         Some(false) => "NotReady",

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use kontiki_rules::keywords::{Keyword, ReclaimPolicy};
 use kontiki_rules::local_volumes::{self, MOVE};
 use kontiki_rules::names;
 use kontiki_rules::quantity::{self, Quantity};
@@ -16,16 +17,6 @@ use crate::catalog::json_fields::{entries, object_mut, remove, same};
 use crate::catalog::{
     AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, name_cell,
 };
-use crate::keyword::{Keyword, keywords};
-
-keywords! {
-    /// What happens to a volume whose claim is gone.
-    enum ReclaimPolicy {
-        Delete,
-        Recycle,
-        Retain,
-    }
-}
 
 /// Access modes and how tables abbreviate them.
 const ACCESS_MODES: [(&str, &str); 4] = [

@@ -1,5 +1,6 @@
 //! PersistentVolumeClaim: a request for storage, answered with a PersistentVolume.
 
+use kontiki_rules::keywords::{ClaimPhase, Keyword, KindName};
 use kontiki_rules::names;
 use kontiki_rules::quantity::{self, Quantity};
 use kontiki_schema::status::FieldError;
@@ -14,18 +15,9 @@ use crate::catalog::json_fields::{keep_field, same, set};
 use crate::catalog::pod_resources::amounts;
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, checks};
 use crate::catalog::{age_cell, label_selector, name_cell};
-use crate::keyword::{Keyword, keywords};
 
 /// Names the storage class in manifests from before `spec.storageClassName`.
 pub(super) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-
-keywords! {
-    pub(crate) enum ClaimPhase {
-        Pending,
-        Bound,
-        Lost,
-    }
-}
 
 static COLUMNS: [Column; 9] = [
     NAME_COLUMN,
@@ -318,7 +310,7 @@ fn source_reference(
         crate::catalog::field_rules::required(value, format_args!("{path}.{field}"), errors);
     }
     let group = source.api_group().unwrap_or_default();
-    if group.is_empty() && source.kind() != "PersistentVolumeClaim" {
+    if group.is_empty() && !KindName::PersistentVolumeClaim.is(source.kind()) {
         let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
         errors.push(FieldError::invalid(path, &source.kind().into(), detail));
     }

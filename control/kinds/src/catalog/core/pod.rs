@@ -5,16 +5,16 @@
 
 use std::borrow::Cow;
 
+use kontiki_rules::keywords::{
+    ConditionStatus, Keyword, PodConditionReason, PodConditionType, PodPhase,
+};
 use kontiki_schema::json;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
 
-use self::types::{PodConditionReason, PodConditionType, PodPhase};
-use crate::catalog::condition::ConditionStatus;
 use crate::catalog::json_fields::keep_field;
 use crate::catalog::{Column, Context, Strategy, Target, json_fields};
-use crate::keyword::Keyword;
 
 pub(crate) mod annotations;
 mod apparmor;
@@ -253,7 +253,7 @@ impl Strategy for Pod {
     fn grace_period_s(&self, object: &Value, requested: Option<i64>) -> i64 {
         let pod = core_v1::Pod::of(object);
         // No agent has anything to stop for these.
-        let finished = PodPhase::of(pod).is_some_and(PodPhase::is_terminal);
+        let finished = PodPhase::parse(pod.status().phase()).is_some_and(PodPhase::is_terminal);
         if finished || pod.spec().node_name().is_empty() {
             return 0;
         }
@@ -276,7 +276,7 @@ impl Strategy for Pod {
     }
 
     fn row_conditions(&self, object: &Value) -> Vec<Value> {
-        let (reason, message) = match PodPhase::of(core_v1::Pod::of(object)) {
+        let (reason, message) = match PodPhase::parse(core_v1::Pod::of(object).status().phase()) {
             Some(phase @ PodPhase::Succeeded) => {
                 (phase.name(), "The pod has completed successfully.")
             }

@@ -1,14 +1,13 @@
 //! The pod template of kinds that create pods: defaults, validation and table cells.
 
+use kontiki_rules::keywords::{Keyword, RestartPolicy};
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{self, apps_v1, core_v1};
 use serde_json::Value;
 
 use crate::catalog::core::pod;
-use crate::catalog::core::pod::types::RestartPolicy;
 use crate::catalog::{Column, field_rules};
-use crate::keyword::Keyword;
 
 pub(crate) const CONTAINERS_COLUMN: Column =
     Column::wide("Containers", "Names of each container in the template.");

@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::{Keyword, SelectorOperator};
 use kontiki_rules::quantity::{self, Quantity};
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Entries, core_v1};
@@ -10,9 +12,7 @@ use serde_json::Value;
 use crate::catalog::core::persistent_volume::quantity_cell;
 use crate::catalog::core::resource_names;
 use crate::catalog::json_fields::text;
-use crate::catalog::label_selector::SelectorOperator;
 use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, Strategy, age_cell, name_cell};
-use crate::keyword::{Keyword, keywords};
 
 static COLUMNS: [Column; 4] = [
     NAME_COLUMN,

@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
 use serde_json::{Map, Value, json};
@@ -12,7 +14,6 @@ use crate::catalog::core::config_map::{CONFIG_SIZE_MAX, immutable_errors, key_er
 use crate::catalog::{
     AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, json_fields, name_cell,
 };
-use crate::keyword::{Keyword, keywords};
 
 const ACCOUNT_ANNOTATION: &str = "kubernetes.io/service-account.name";
 

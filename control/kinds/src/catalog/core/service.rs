@@ -11,17 +11,14 @@ use crate::catalog::json_fields::{keep_field, or_none};
 use crate::catalog::service_ranges::ClusterIps;
 use crate::catalog::{AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, Strategy, Taken};
 use crate::catalog::{age_cell, checks, json_fields, name_cell};
-use crate::keyword::Keyword;
 
 mod allocate;
 pub(crate) mod types;
 mod validate;
 
 pub(crate) use allocate::{allocate, external_ips};
-use types::{
-    FamilyPolicy, ServiceType, SessionAffinity, TrafficPolicy, is_external_name, is_headless,
-    is_load_balancer,
-};
+use kontiki_rules::keywords::{Keyword, ServiceType, SessionAffinity, TrafficPolicy};
+use types::{FamilyPolicy, is_external_name, is_headless, is_load_balancer};
 
 /// Three hours, upstream's default.
 const AFFINITY_S: i64 = 10_800;
@@ -233,13 +230,13 @@ impl Strategy for Service {
 
 /// Whether Services of this type have a cluster IP.
 pub(super) fn needs_cluster_ip(spec: core_v1::ServiceSpec<'_>) -> bool {
-    ServiceType::of(spec).is_some_and(|type_| type_ != ServiceType::ExternalName)
+    ServiceType::parse(spec.type_()).is_some_and(|type_| type_ != ServiceType::ExternalName)
 }
 
 /// Whether Services of this type have node ports.
 pub(super) fn needs_node_port(spec: core_v1::ServiceSpec<'_>) -> bool {
     matches!(
-        ServiceType::of(spec),
+        ServiceType::parse(spec.type_()),
         Some(ServiceType::NodePort | ServiceType::LoadBalancer)
     )
 }
@@ -257,7 +254,7 @@ fn is_external(spec: core_v1::ServiceSpec<'_>) -> bool {
 
 fn external_addresses(service: core_v1::Service<'_>) -> String {
     let mut addresses: Vec<&str> = service.spec().external_ips().iter().collect();
-    match ServiceType::of(service.spec()) {
+    match ServiceType::parse(service.spec().type_()) {
         Some(ServiceType::ExternalName) => return service.spec().external_name().to_owned(),
         Some(ServiceType::LoadBalancer) => {
             let ingress = service.status().load_balancer().ingress().iter();

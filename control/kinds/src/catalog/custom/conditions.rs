@@ -1,13 +1,11 @@
 //! Conditions of a CustomResourceDefinition.
 
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kontiki_schema::structural::Approval;
 use kontiki_schema::typed::apiextensions_v1::{
     CustomResourceDefinition, CustomResourceDefinitionCondition as Condition,
 };
 use serde_json::{Value, json};
-
-use crate::catalog::condition::ConditionStatus;
-use crate::keyword::Keyword;
 
 const APPROVED: &str = "KubernetesAPIApprovalPolicyConformant";
 

@@ -4,6 +4,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_encodings::invalid::Invalid;
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{self, TypeMeta, apiextensions_v1};
 use kontiki_tls::Roots;
@@ -11,11 +13,9 @@ use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{meta, set_meta};
 use crate::catalog::metadata;
-use crate::keyword::{Keyword, keywords};
 
 keywords! {
     /// The versions of `ConversionReview` that this server speaks.
-    #[derive(Debug)]
     enum ReviewVersion {
         V1 = "v1",
         V1Beta1 = "v1beta1",

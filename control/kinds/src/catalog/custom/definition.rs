@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_rules::keywords::{Keyword, ResourceScope};
 use kontiki_schema::typed::{Items, apiextensions_v1 as v1};
 use serde_json::Value;
 
@@ -10,7 +11,6 @@ use super::conditions::is_true;
 use super::schemas::Schemas;
 use super::{CLEANUP, ConversionWebhook, CustomResource};
 use crate::catalog::{Kind, Strategy, Subresource, group_version};
-use crate::keyword::{Keyword, keywords};
 
 #[derive(Debug)]
 pub(super) struct Definition {
@@ -20,13 +20,6 @@ pub(super) struct Definition {
     /// The served kinds; none before the names are accepted.
     pub(super) kinds: Vec<Arc<Kind>>,
     pub(super) stored: Option<Arc<Kind>>,
-}
-
-keywords! {
-    enum ResourceScope {
-        Cluster,
-        Namespaced,
-    }
 }
 
 const VERBS: [&str; 8] = [

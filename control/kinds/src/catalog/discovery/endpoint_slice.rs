@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::names;
 use kontiki_rules::network::Family;
 use kontiki_schema::status::FieldError;
@@ -14,7 +16,6 @@ use crate::catalog::json_fields::remove;
 use crate::catalog::{
     Column, Context, Strategy, addresses, age_cell, checks, json_fields, name_cell, published,
 };
-use crate::keyword::{Keyword, keywords};
 
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;

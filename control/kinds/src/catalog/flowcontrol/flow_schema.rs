@@ -1,5 +1,7 @@
 //! FlowSchema: assigns requests to a priority level.
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, flowcontrol_v1};
@@ -8,7 +10,6 @@ use serde_json::{Value, json};
 use crate::catalog::field_rules::unsupported;
 use crate::catalog::json_fields::or_none;
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
-use crate::keyword::{Keyword, keywords};
 
 const PRECEDENCE_MAX: i64 = 10_000;
 const VERBS: [&str; 9] = [

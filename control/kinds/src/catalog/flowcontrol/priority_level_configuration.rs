@@ -1,13 +1,14 @@
 //! PriorityLevelConfiguration: how many requests of a priority level run at the same time, and how
 //! the others wait.
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::flowcontrol_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{integer, text};
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
-use crate::keyword::{Keyword, keywords};
 
 const QUEUES_MAX: i64 = 10_000_000;
 

@@ -1,15 +1,13 @@
 //! Evictions: deletions of pods that respect PodDisruptionBudgets.
 
+use kontiki_rules::keywords::{ConditionStatus, Keyword, PodConditionType, PodPhase};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{core_v1, meta_v1, policy_v1};
 use serde_json::{Value, json};
 
 use super::pod_disruption_budget::UnhealthyPodPolicy;
 use crate::catalog::Context;
-use crate::catalog::condition::ConditionStatus;
-use crate::catalog::core::pod::types::{PodConditionType, PodPhase};
 use crate::catalog::selector::LabelSelector;
-use crate::keyword::Keyword;
 
 /// Pending evictions of one budget; further ones are refused until the controller has confirmed
 /// some.
@@ -33,7 +31,7 @@ pub enum Eviction<'a> {
 pub fn decide<'a>(pod: &Value, budgets: &'a [Value]) -> Result<Eviction<'a>, ApiError> {
     let pod = core_v1::Pod::of(pod);
     let is_terminating = pod.metadata().deletion_timestamp().is_some();
-    match PodPhase::of(pod) {
+    match PodPhase::parse(pod.status().phase()) {
         _ if is_terminating => return Ok(Eviction::Free),
         Some(PodPhase::Succeeded | PodPhase::Failed) => return Ok(Eviction::Free),
         // A pending pod may start meanwhile, and would then need the budget.

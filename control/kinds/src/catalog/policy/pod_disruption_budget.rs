@@ -1,5 +1,7 @@
 //! PodDisruptionBudget: how many pods of a workload can be evicted at a time.
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::policy_v1;
@@ -8,7 +10,6 @@ use serde_json::Value;
 use crate::catalog::field_rules::none_negative;
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, checks, int_or_percent, label_selector, name_cell};
-use crate::keyword::{Keyword, keywords};
 
 keywords! {
     /// When a running pod that is not ready may be evicted.

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use kontiki_rules::keywords::{AllocationMode, Keyword};
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, resource_v1};
@@ -13,19 +14,10 @@ use crate::catalog::json_fields::{drop_status, items_mut, keep_field, set_defaul
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, DEFAULT_COLUMNS, Strategy};
 use crate::catalog::{age_cell, checks, metadata, name_cell, published};
-use crate::keyword::{Keyword, keywords};
 
 const REQUESTS_MAX: usize = 32;
 const SUBREQUESTS_MAX: usize = 8;
 const CLAIM_CONSTRAINTS_MAX: usize = 32;
-
-keywords! {
-    /// How many of the matching devices a request gets.
-    enum AllocationMode {
-        All,
-        ExactCount,
-    }
-}
 
 #[derive(Debug)]
 pub(crate) struct ResourceClaim {

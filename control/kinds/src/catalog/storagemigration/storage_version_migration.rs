@@ -1,14 +1,13 @@
 //! StorageVersionMigration: asks to rewrite all objects of a resource in the current storage
 //! version.
 
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kontiki_rules::names;
 use kontiki_schema::status::{FieldError, qualified_resource};
 use kontiki_schema::typed::storagemigration_v1;
 use serde_json::Value;
 
-use crate::catalog::condition::ConditionStatus;
 use crate::catalog::{Column, Strategy, checks, name_cell, published};
-use crate::keyword::Keyword;
 
 #[derive(Debug)]
 pub(crate) struct StorageVersionMigration;

@@ -19,20 +19,20 @@ use kontiki_informers::panics::contained_async;
 use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
 use kontiki_kinds::catalog::{Context, Kind, Target, User, kind};
 use kontiki_rules::backoff::Backoff;
+use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::Entries;
 use kontiki_schema::typed::apiregistration_v1 as v1;
+use kontiki_schema::views;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Aggregator, ApiService, ApiServices, Published, name_user, resources};
 use crate::apiserver::api::{ObjectKey, WriteOptions};
-use crate::apiserver::conditions::ConditionStatus;
 use crate::apiserver::http::backends::outgoing::OutgoingError;
 use crate::apiserver::http::backends::services::SERVICE_NAME_LABEL;
 use crate::apiserver::watch_cache::{Entry, Watcher};
 use crate::limits;
-use crate::views::views;
 
 views! {
     /// The answer to `/openapi/v3`.

@@ -4,10 +4,9 @@
 //! of a wrong type would make the discovery of all groups unreadable.
 
 use kontiki_schema::typed::Items;
+use kontiki_schema::views;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::views::views;
 
 /// Servers without aggregated discovery answer with plain JSON.
 pub(super) const ACCEPT: &str =

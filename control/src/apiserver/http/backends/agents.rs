@@ -11,6 +11,7 @@ use kontiki_auth::pki::agent_server_name;
 use kontiki_connections::GuardedIo;
 use kontiki_connections::limits::Limits;
 use kontiki_http_client::send_once;
+use kontiki_rules::keywords::{Keyword, NodeAddressType};
 use kontiki_rules::kubelet::is_kubelet_runtime;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::core_v1;
@@ -125,7 +126,7 @@ pub(crate) fn agent_address(node: &Value) -> Option<SocketAddr> {
     let addresses = status.addresses();
     let ip = addresses
         .iter()
-        .filter(|a| a.type_() == "InternalIP")
+        .filter(|a| NodeAddressType::InternalIp.is(a.type_()))
         .chain(addresses)
         .find_map(|a| a.address().parse().ok())?;
     Some(SocketAddr::new(ip, port))

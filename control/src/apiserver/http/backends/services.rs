@@ -11,6 +11,7 @@ use std::net::IpAddr;
 
 use kontiki_kinds::catalog::kind;
 use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
+use kontiki_rules::keywords::{Keyword, KindName, ServiceType};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{self, core_v1, discovery_v1};
 use rand::seq::IndexedRandom as _;
@@ -19,7 +20,6 @@ use serde_json::Value;
 use super::Backends;
 use crate::apiserver::api::{ObjectKey, core_kind};
 use crate::apiserver::watch_cache::Filter;
-use crate::known::{KindName, ServiceType};
 
 /// The label by which an EndpointSlice belongs to a Service.
 pub(crate) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
@@ -79,7 +79,7 @@ impl Backends {
 
     async fn server_of(&self, service: &Value, port: u16) -> Result<(Server, u16), ApiError> {
         let spec = core_v1::Service::of(service).spec();
-        if ServiceType::parse(spec.type_()) == Some(ServiceType::ExternalName) {
+        if ServiceType::ExternalName.is(spec.type_()) {
             return Ok((Server::Host(spec.external_name().to_owned()), port));
         }
 
@@ -134,7 +134,7 @@ fn ready_endpoints(slice: &Value, port_name: &str) -> Vec<(Server, u16)> {
 
     let server = |endpoint: discovery_v1::Endpoint<'_>| {
         let target = endpoint.target_ref();
-        if KindName::parse(target.kind()) == Some(KindName::Pod)
+        if KindName::Pod.is(target.kind())
             && ["", slice.metadata().namespace()].contains(&target.namespace())
         {
             return Some(Server::Pod(target.name().to_owned()));

@@ -8,13 +8,13 @@ use kontiki_auth::authentication::jwks::{self, Keys};
 use kontiki_auth::authentication::provider::{Issuer, Provider};
 use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::views;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::Gate;
 use crate::apiserver::http::backends::outgoing::OutgoingError;
-use crate::views::views;
 use crate::{clock, limits};
 
 #[derive(Debug)]

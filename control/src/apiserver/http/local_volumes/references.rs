@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use http::StatusCode;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use kontiki_rules::keywords::NodeConditionType;
 use kontiki_rules::local_volumes::{HOSTNAME, Reference, host_of, node_of, stem};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::core_v1;
@@ -14,7 +15,7 @@ use kube::ResourceExt as _;
 use serde_json::json;
 
 use crate::apiserver::api::{ObjectKey, core_kind};
-use crate::apiserver::conditions::NodeCondition;
+use crate::apiserver::conditions::has_condition;
 use crate::apiserver::http::{HandlerResult, HttpServer, respond};
 
 impl HttpServer {
@@ -85,7 +86,7 @@ impl HttpServer {
             .iter()
             .filter(|node| node.label(HOSTNAME) == host_of(volume));
 
-        on_host.any(|node| NodeCondition::Ready.holds_for(&node.object()))
+        on_host.any(|node| has_condition(&node.object(), NodeConditionType::Ready))
     }
 
     /// Any node can give itself the volume's host name as its label, so the node that has this name

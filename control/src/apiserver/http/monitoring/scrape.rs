@@ -9,11 +9,12 @@ use http::{HeaderValue, Response, StatusCode};
 use kontiki_auth::pki;
 use kontiki_controllers;
 use kontiki_encodings::metrics::{Page, standard};
+use kontiki_rules::keywords::{Keyword, NodeConditionType};
 use kontiki_scheduler;
 
 use super::Monitoring;
 use crate::apiserver::api::core_kind;
-use crate::apiserver::conditions::NodeCondition;
+use crate::apiserver::conditions::has_condition;
 use crate::apiserver::http::gate::certificates;
 use crate::apiserver::http::{aggregation, respond};
 use crate::limits;
@@ -94,10 +95,10 @@ impl Monitoring {
 
         for entry in nodes {
             let node = entry.object();
-            for condition in NodeCondition::ALL {
+            for &condition in NodeConditionType::ALL {
                 page.add(
                     &[("condition", condition.name()), ("node", &entry.name)],
-                    f64::from(u8::from(condition.holds_for(&node))),
+                    f64::from(u8::from(has_condition(&node, condition))),
                 );
             }
         }

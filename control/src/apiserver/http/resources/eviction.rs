@@ -7,6 +7,7 @@ use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::policy::eviction::{self, Eviction};
 use kontiki_kinds::catalog::{self, Context, Target};
 use kontiki_kinds::verbs::{DeleteOptions, check_preconditions, check_type_of};
+use kontiki_rules::keywords::{Keyword, PodConditionType};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{self, core_v1, policy_v1};
 use serde_json::{Value, json};
@@ -140,7 +141,7 @@ impl Resources {
 fn with_condition(pod: &Value, now: &str) -> Value {
     let mut pod = pod.clone();
     let all = core_v1::Pod::of(&pod).status().conditions().iter();
-    let others = all.filter(|it| it.type_() != "DisruptionTarget");
+    let others = all.filter(|it| !PodConditionType::DisruptionTarget.is(it.type_()));
     let mut conditions: Vec<Value> = others.map(|it| it.json().clone()).collect();
     conditions.push(json!({
         "type": "DisruptionTarget", "status": "True", "lastProbeTime": null, "lastTransitionTime": now,

@@ -11,6 +11,7 @@ use kontiki_kinds::verbs::{check_path, check_type_of, check_uid};
 use kontiki_schema::apply::{Versions, apply_across};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
+use kontiki_schema::views;
 use serde_json::{Value, json};
 
 use super::objects::{response_format, write_options};
@@ -21,7 +22,6 @@ use crate::apiserver::http::negotiate::media_type;
 use crate::apiserver::http::{Call, HandlerResult, body, respond};
 use crate::clock;
 use crate::object::copy_metadata_field;
-use crate::views::views;
 
 views! {
     /// Unlike the view of `autoscaling/v1`, this tells absent replicas from zero.

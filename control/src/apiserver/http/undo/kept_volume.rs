@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use kontiki_auth::authentication::user::APISERVER;
 use kontiki_kinds::catalog::User;
 use kontiki_rules::annotations::VOLUME_USED;
+use kontiki_rules::keywords::{Keyword, ReclaimPolicy};
 use kontiki_rules::local_volumes::{MOVE, MOVE_EXPIRES, RESTORES, directory_of};
 use kontiki_schema::status::ApiError;
 use kube::ResourceExt as _;
@@ -22,7 +23,6 @@ use super::Undoing;
 use super::writes::VOLUMES;
 use crate::apiserver::api::{WriteOptions, core_kind};
 use crate::history::{Subject, Verb};
-use crate::known::ReclaimPolicy;
 use crate::{clock, limits};
 
 pub(super) struct KeptVolume {

@@ -8,6 +8,7 @@ use http::{Method, Request};
 use kontiki_auth::authorization::Decision;
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::catalog::json_fields::{set_meta, text};
+use kontiki_rules::keywords::{Keyword, ReclaimPolicy};
 use kontiki_schema::apply::inherit_owners;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{self, core_v1};
@@ -24,7 +25,6 @@ use crate::history::identity::{self, Surroundings, Volume};
 use crate::history::mistake::is_container;
 use crate::history::restore::{self, Past, RestoreError};
 use crate::history::{Change, Point, Restoration, Subject, Undo};
-use crate::known::ReclaimPolicy;
 use crate::plan::helm::ReleaseName;
 
 pub(super) const VOLUMES: &str = "persistentvolumes";

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use kontiki_node_agent::health;
+use kontiki_rules::keywords::{ConditionStatus, Keyword, NodeAddressType};
 use serde::{Deserialize, Serialize};
 
 use super::{Member, Problem, SKEW, warning};
@@ -169,7 +170,7 @@ impl NodeRow {
         let holds = |name: &str| {
             conditions
                 .iter()
-                .any(|it| it.type_ == name && it.status == "True")
+                .any(|it| it.type_ == name && ConditionStatus::True.is(&it.status))
         };
         let runtime = status
             .and_then(|status| status.node_info.as_ref())
@@ -182,14 +183,16 @@ impl NodeRow {
             reported_at(health::CONDITION).is_some_and(|time| Some(time) == reported_at("Ready"));
         let is_fault = |it: &&NodeCondition| {
             let is_current = checks_parts || it.type_ != health::CONDITION;
-            FAULTS.contains(&it.type_.as_str()) && it.status == "True" && is_current
+            FAULTS.contains(&it.type_.as_str())
+                && ConditionStatus::True.is(&it.status)
+                && is_current
         };
         let faults = conditions.iter().filter(is_fault);
 
         Self {
             name: node.metadata.name.clone().unwrap_or_default(),
             address: addresses
-                .find(|address| address.type_ == "InternalIP")
+                .find(|address| NodeAddressType::InternalIp.is(&address.type_))
                 .map(|address| address.address.clone()),
             is_ready: holds("Ready"),
             pressures: PRESSURES

@@ -1,5 +1,6 @@
 //! Runs a MutatingAdmissionPolicy.
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::apply::{Writer, apply};
 use kontiki_schema::cel::{Budget, Place};
 use kontiki_schema::patch::{self, JsonPatchError};
@@ -13,7 +14,6 @@ use crate::admission::dynamic::denied;
 use crate::admission::dynamic::expressions::{ConditionsError, FailedExpression};
 use crate::admission::dynamic::review::Review;
 use crate::catalog::admissionregistration::types::PatchType;
-use crate::keyword::Keyword;
 
 /// Why a policy has not changed the object as it says.
 #[derive(Debug, thiserror::Error)]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::Gvk;
 use serde_json::Value;
 
@@ -11,7 +12,6 @@ use crate::admission::{Attributes, View};
 use crate::catalog::Kind;
 use crate::catalog::admissionregistration::types::NotFoundAction;
 use crate::catalog::selector::LabelSelector;
-use crate::keyword::Keyword;
 
 /// Why a policy cannot run.
 #[derive(Debug, thiserror::Error)]

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::cel::{Budget, Place};
 use kontiki_schema::status::{ApiError, truncated};
 use kontiki_schema::typed::admissionregistration_v1 as v1;
@@ -13,7 +14,6 @@ use crate::admission::dynamic::denied;
 use crate::admission::dynamic::expressions::{OutOfBudget, Scope};
 use crate::admission::dynamic::review::Review;
 use crate::catalog::admissionregistration::types::ValidationAction;
-use crate::keyword::Keyword;
 
 /// Longer messages of expressions are ignored, as upstream does.
 const MESSAGE_SIZE_MAX: usize = 5 * 1024;

@@ -1,11 +1,11 @@
 //! Metric sources, and how tables show them.
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::quantity;
 use kontiki_schema::typed::autoscaling_v2 as v2;
 use serde_json::{Value, json};
 
 use super::types::{MetricType, TargetType};
-use crate::keyword::Keyword;
 
 /// Metrics shown in a row; the rest is only counted.
 const SHOWN_MAX: usize = 2;

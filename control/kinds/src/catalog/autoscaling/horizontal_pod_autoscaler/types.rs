@@ -1,6 +1,6 @@
 //! The kinds of metrics and of their targets.
 
-use crate::keyword::keywords;
+use kontiki_rules::keywords;
 
 keywords! {
     pub(super) enum MetricType {

@@ -1,13 +1,13 @@
 //! Conversion between version 1 and 2, as upstream does it: annotations keep what version 1 has no
 //! fields for.
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::typed::{self, TypeMeta, autoscaling_v1 as v1, autoscaling_v2 as v2};
 use serde_json::{Map, Value, json};
 
 use super::metrics;
 use super::types::{MetricType, TargetType};
 use crate::catalog::json_fields::{is_set, items, set_default};
-use crate::keyword::Keyword;
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";

@@ -1,5 +1,6 @@
 //! Validation of autoscalers, in version 2.
 
+use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_rules::names;
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::FieldError;
@@ -11,7 +12,6 @@ use crate::catalog::checks;
 use crate::catalog::core::resource_names;
 use crate::catalog::field_rules::not_negative;
 use crate::catalog::json_fields::text;
-use crate::keyword::Keyword;
 
 const STABILIZATION_MAX_S: i64 = 3600;
 const PERIOD_MAX_S: i64 = 1800;
@@ -77,7 +77,7 @@ pub(super) fn target_version(target: &Value) -> Option<FieldError> {
     let target = v2::CrossVersionObjectReference::of(target);
     let version = target.api_version();
     let detail = match version.matches('/').count() {
-        0 if target.kind() == "ReplicationController" => return None,
+        0 if KindName::ReplicationController.is(target.kind()) => return None,
         0 => "apiVersion must specify API group".to_owned(),
         1 => return None,
         _ => format!("unexpected GroupVersion string: {version}"),

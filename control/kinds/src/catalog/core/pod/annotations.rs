@@ -1,12 +1,12 @@
 //! Validates the annotations that have a meaning on pods, in pods, templates and bindings.
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, core_v1, meta_v1};
 use serde_json::{Map, Value, json};
 
 use super::types::ProfileType;
 use super::{MIRROR, apparmor, is_mirror, validate};
-use crate::keyword::Keyword;
 
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";

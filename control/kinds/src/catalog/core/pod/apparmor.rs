@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::types::ProfileType;
-use crate::keyword::Keyword;
 
 const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 

@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_encodings::names;
+use kontiki_rules::keywords::{ConditionStatus, Keyword, KindName, PodConditionType};
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{self, Entries, Setter, core_v1, metadata};
 use serde_json::{Value, json};
 
-use super::types::PodConditionType;
 use super::{annotations, claim_name};
 use crate::catalog::Context;
-use crate::catalog::condition::ConditionStatus;
-use crate::keyword::Keyword;
 
 /// Assigns the pod to the node of the binding, merges the binding's labels and annotations, and
 /// sets the condition PodScheduled. The caller must write the result only if the stored pod is
@@ -133,7 +131,7 @@ fn check_annotations(pod: core_v1::Pod<'_>, binding: core_v1::Binding<'_>) -> Re
 fn target_errors(binding: core_v1::Binding<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let kind = binding.target().kind();
-    if !kind.is_empty() && kind != "Node" {
+    if !kind.is_empty() && !KindName::Node.is(kind) {
         errors.push(FieldError::not_supported(
             "target.kind",
             kind,

@@ -1,10 +1,11 @@
 //! Defaults of pod specs.
 
+use kontiki_rules::keywords::RestartPolicy;
 use kontiki_rules::quantity;
 use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
-use super::types::{DnsPolicy, RestartPolicy};
+use super::types::DnsPolicy;
 use crate::catalog::core::persistent_volume_claim as claim;
 
 const FILE_MODE: i64 = 0o644;

@@ -1,11 +1,9 @@
 //! `matchLabelKeys` and `mismatchLabelKeys`: rules about other pods that refer to labels of the new
 //! pod itself.
 
+use kontiki_rules::keywords::{Keyword, SelectorOperator};
 use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
-
-use crate::catalog::label_selector::SelectorOperator;
-use crate::keyword::Keyword;
 
 /// Adds what the keys mean to the label selectors, so that schedulers need not know them. The
 /// labels of a pod may change later; its rules do not.

@@ -1,14 +1,14 @@
 //! In-place resize: the subresource `resize` changes the CPU and memory of a running pod and its
 //! containers.
 
+use kontiki_rules::keywords::{Keyword, ResizeRestart};
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Entries, core_v1};
 use serde_json::{Value, json};
 
-use super::types::{ContainerList, OperatingSystem, ResizeRestart, is_sidecar};
+use super::types::{ContainerList, OperatingSystem, is_sidecar};
 use super::{is_mirror, own_resources, qos};
 use crate::catalog::json_fields::{first_set, items, items_mut, keep_field, same};
-use crate::keyword::Keyword;
 
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 

@@ -5,14 +5,15 @@
 
 use std::collections::HashSet;
 
+use kontiki_rules::keywords::{
+    ConditionStatus, ContainerReason, Keyword, PodConditionReason, PodConditionType, PodPhase,
+};
 use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
-use super::types::{PodConditionReason, PodConditionType, PodPhase, is_sidecar};
-use crate::catalog::condition::ConditionStatus;
+use super::types::is_sidecar;
 use crate::catalog::json_fields::{first_set, or_none};
 use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, age, age_cell, name_cell};
-use crate::keyword::Keyword;
 
 pub(crate) static COLUMNS: [Column; 9] = [
     NAME_COLUMN,
@@ -151,7 +152,7 @@ fn add_init_containers(summary: &mut Summary, pod: core_v1::Pod<'_>) -> bool {
 
         summary.reason = if terminated.is_present() {
             format!("Init:{}", terminated_reason(terminated))
-        } else if !waiting.is_empty() && waiting != "PodInitializing" {
+        } else if !waiting.is_empty() && !ContainerReason::PodInitializing.is(waiting) {
             format!("Init:{waiting}")
         } else {
             format!("Init:{index}/{}", specs.len())
@@ -189,7 +190,7 @@ fn add_containers(summary: &mut Summary, pod: core_v1::Pod<'_>) {
         }
     }
 
-    if summary.reason == "Completed" && any_running {
+    if ContainerReason::Completed.is(&summary.reason) && any_running {
         let ready = condition_is_true(pod, PodConditionType::Ready.name());
         summary.reason = if ready { "Running" } else { "NotReady" }.to_owned();
     }

@@ -3,16 +3,16 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 
+use kontiki_rules::keywords::{Keyword, ResizeRestart, RestartPolicy};
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
-use super::types::{DnsPolicy, ResizeRestart, RestartPolicy, is_sidecar};
+use super::types::{DnsPolicy, is_sidecar};
 use crate::catalog::field_rules::{IP_RULE, enumerated, labels};
 use crate::catalog::scheduling::priority_class::PREEMPTION_POLICIES;
 use crate::catalog::{checks, json_fields};
-use crate::keyword::Keyword;
 
 mod certificates;
 mod claims;

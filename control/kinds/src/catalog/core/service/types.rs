@@ -1,32 +1,14 @@
 //! What a Service's spec says in strings. Validation refuses the values that have no variant.
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::{Keyword, ServiceType, TrafficPolicy};
 use kontiki_schema::typed::core_v1;
 
-use crate::keyword::{Keyword, keywords};
-
 keywords! {
-    pub(crate) enum ServiceType {
-        ClusterIp = "ClusterIP",
-        ExternalName,
-        LoadBalancer,
-        NodePort,
-    }
-
     pub(super) enum FamilyPolicy {
         PreferDual = "PreferDualStack",
         RequireDual = "RequireDualStack",
         Single = "SingleStack",
-    }
-
-    pub(super) enum SessionAffinity {
-        ClientIp = "ClientIP",
-        None,
-    }
-
-    /// Whether traffic may go to pods on other nodes.
-    pub(super) enum TrafficPolicy {
-        Cluster,
-        Local,
     }
 
     pub(super) enum TrafficDistribution {
@@ -37,12 +19,6 @@ keywords! {
     }
 }
 
-impl ServiceType {
-    pub(crate) fn of(spec: core_v1::ServiceSpec<'_>) -> Option<Self> {
-        Self::parse(spec.type_())
-    }
-}
-
 impl FamilyPolicy {
     pub(super) fn of(spec: core_v1::ServiceSpec<'_>) -> Option<Self> {
         Self::parse(spec.ip_family_policy())
@@ -50,11 +26,11 @@ impl FamilyPolicy {
 }
 
 pub(super) fn is_load_balancer(spec: core_v1::ServiceSpec<'_>) -> bool {
-    ServiceType::of(spec) == Some(ServiceType::LoadBalancer)
+    ServiceType::LoadBalancer.is(spec.type_())
 }
 
 pub(super) fn is_external_name(spec: core_v1::ServiceSpec<'_>) -> bool {
-    ServiceType::of(spec) == Some(ServiceType::ExternalName)
+    ServiceType::ExternalName.is(spec.type_())
 }
 
 pub(super) fn is_headless(spec: core_v1::ServiceSpec<'_>) -> bool {

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 
+use kontiki_rules::keywords::{Keyword, ServiceType, SessionAffinity, TrafficPolicy};
 use kontiki_rules::names;
 use kontiki_rules::network::limits::{SERVICE_FRONTENDS_MAX, SERVICE_SOURCES_MAX};
 use kontiki_schema::status::FieldError;
@@ -10,14 +11,13 @@ use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::types::{
-    FamilyPolicy, ServiceType, SessionAffinity, TrafficDistribution, TrafficPolicy,
-    has_health_port, is_external_name, is_headless, is_load_balancer,
+    FamilyPolicy, TrafficDistribution, has_health_port, is_external_name, is_headless,
+    is_load_balancer,
 };
 use super::{is_external, needs_cluster_ip, needs_node_port};
 use crate::catalog::core::node::{CIDR_RULE, is_cidr};
 use crate::catalog::field_rules::{IP_RULE, enumerated, labels, port_error};
 use crate::catalog::{addresses, checks};
-use crate::keyword::Keyword;
 
 const AFFINITY_S_MAX: i64 = 86_400;
 

@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, core_v1};
@@ -12,7 +14,6 @@ use super::{environment, probes, resources, security, volumes};
 use crate::catalog::checks;
 use crate::catalog::core::pod::types::{ContainerList, is_sidecar};
 use crate::catalog::field_rules::{enumerated, port_error, required};
-use crate::keyword::{Keyword, keywords};
 use crate::limits;
 
 keywords! {

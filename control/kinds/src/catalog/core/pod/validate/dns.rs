@@ -1,5 +1,6 @@
 //! Validation of how a pod resolves names: `dnsConfig` and `hostAliases`.
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
@@ -8,7 +9,6 @@ use serde_json::json;
 use crate::catalog::core::pod::types::DnsPolicy;
 use crate::catalog::field_rules::IP_RULE;
 use crate::catalog::{addresses, checks};
-use crate::keyword::Keyword;
 
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;

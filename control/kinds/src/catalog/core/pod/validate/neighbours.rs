@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use kontiki_rules::keywords;
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, core_v1};
@@ -9,7 +11,6 @@ use serde_json::json;
 
 use crate::catalog::checks;
 use crate::catalog::label_selector;
-use crate::keyword::{Keyword, keywords};
 
 /// Validates `podAffinity` or `podAntiAffinity`, which is at `path`.
 pub(super) fn pod_affinity(

@@ -1,5 +1,6 @@
 //! Validation of `spec.os`, and of the fields that only Linux or only Windows has.
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
@@ -8,7 +9,6 @@ use serde_json::{Value, json};
 use crate::catalog::checks;
 use crate::catalog::core::pod::types::OperatingSystem;
 use crate::catalog::json_fields::items;
-use crate::keyword::Keyword;
 
 /// What Windows lacks, of the security context of a pod.
 const LINUX_POD_FIELDS: [&str; 11] = [

@@ -1,14 +1,12 @@
 //! Validation of tolerations and node affinity.
 
+use kontiki_rules::keywords::{Keyword, TaintEffect, TolerationOperator};
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, core_v1};
 use serde_json::json;
 
 use crate::catalog::checks;
-use crate::catalog::core::node::TaintEffect;
-use crate::catalog::core::pod::types::TolerationOperator;
-use crate::keyword::Keyword;
 
 /// Validates the tolerations at `path`.
 pub(crate) fn tolerations(

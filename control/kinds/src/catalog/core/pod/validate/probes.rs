@@ -1,5 +1,6 @@
 //! Validation of probes and lifecycle hooks.
 
+use kontiki_rules::keywords;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
@@ -7,7 +8,6 @@ use serde_json::{Value, json};
 
 use crate::catalog::checks;
 use crate::catalog::field_rules::{enumerated, none_negative, port_error, required};
-use crate::keyword::keywords;
 
 keywords! {
     /// The probes of a container, by their fields.

@@ -2,16 +2,15 @@
 
 use std::collections::HashSet;
 
+use kontiki_rules::keywords::{Keyword, ResizeRestart, RestartPolicy};
 use kontiki_rules::names;
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, core_v1};
 use serde_json::json;
 
-use crate::catalog::core::pod::types::{ResizeRestart, RestartPolicy};
 use crate::catalog::core::resource_names;
 use crate::catalog::pod_resources::{Requirement, amounts, of_containers};
-use crate::keyword::Keyword;
 
 /// Validates the `resources` of a container.
 pub(super) fn requirements(

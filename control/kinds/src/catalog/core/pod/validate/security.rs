@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use kontiki_rules::keywords::Keyword;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
@@ -10,7 +11,6 @@ use super::volumes::relative_path;
 use crate::catalog::checks;
 use crate::catalog::core::pod::types::ProfileType;
 use crate::catalog::field_rules::required;
-use crate::keyword::Keyword;
 
 const SYSCTL_NAME_MAX: usize = 253;
 

@@ -1,10 +1,16 @@
 //! Enums for the strings of the API that have a fixed set of values: policies, phases, operators.
 //!
-//! Objects stay JSON, and may hold any text before validation. So code parses a field where it
-//! branches on it, and validation takes its list of supported values from the same enum.
+//! Objects keep these as text, and may hold any text before validation. So code parses a field
+//! where it branches on it, and validation takes its list of supported values from the same enum.
+//! The enums that several crates need are here; a crate declares its own with
+//! [`keywords!`](crate::keywords!).
 
-/// One of a fixed set of strings. [`keywords!`] implements it.
-pub(crate) trait Keyword: Copy + 'static {
+mod shared;
+
+pub use self::shared::*;
+
+/// One of a fixed set of strings.
+pub trait Keyword: Copy + 'static {
     const ALL: &[Self];
     /// The names of [`Self::ALL`], in the order in which upstream's errors list them.
     const NAMES: &[&str];
@@ -12,18 +18,48 @@ pub(crate) trait Keyword: Copy + 'static {
     fn name(self) -> &'static str;
 
     /// Returns `None` for an absent field, and for a text that is no keyword.
-    fn parse<'a>(text: impl Into<Option<&'a str>>) -> Option<Self> {
-        let text = text.into()?;
+    fn parse(field: impl TextField) -> Option<Self> {
+        let text = field.text()?;
         Self::ALL.iter().copied().find(|known| known.name() == text)
     }
 
     /// Whether a field has this value.
-    fn is<'a>(self, text: impl Into<Option<&'a str>>) -> bool {
-        text.into() == Some(self.name())
+    fn is(self, field: impl TextField) -> bool {
+        field.text() == Some(self.name())
+    }
+}
+
+/// A string field, as a view or a struct of `k8s-openapi` has it.
+pub trait TextField {
+    fn text(&self) -> Option<&str>;
+}
+
+impl TextField for &str {
+    fn text(&self) -> Option<&str> {
+        Some(self)
+    }
+}
+
+impl TextField for &String {
+    fn text(&self) -> Option<&str> {
+        Some(self)
+    }
+}
+
+impl TextField for Option<&str> {
+    fn text(&self) -> Option<&str> {
+        *self
+    }
+}
+
+impl TextField for &Option<String> {
+    fn text(&self) -> Option<&str> {
+        self.as_deref()
     }
 }
 
 /// Declares enums of keywords. A variant is spelt as in the API, unless it says `= "otherwise"`.
+#[macro_export]
 macro_rules! keywords {
     ($(
         $(#[$attribute:meta])*
@@ -32,14 +68,14 @@ macro_rules! keywords {
         }
     )*) => {$(
         $(#[$attribute])*
-        #[derive(Clone, Copy, PartialEq, Eq)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         $visibility enum $name {
             $($(#[$comment])* $variant,)*
         }
 
-        impl $crate::keyword::Keyword for $name {
+        impl $crate::keywords::Keyword for $name {
             const ALL: &[Self] = &[$(Self::$variant),*];
-            const NAMES: &[&str] = &[$(keywords!(@name $variant $($text)?)),*];
+            const NAMES: &[&str] = &[$($crate::keywords!(@name $variant $($text)?)),*];
 
             fn name(self) -> &'static str {
                 Self::NAMES[self as usize]
@@ -49,7 +85,7 @@ macro_rules! keywords {
         /// Setters take a keyword for a string.
         impl From<$name> for String {
             fn from(keyword: $name) -> Self {
-                $crate::keyword::Keyword::name(keyword).to_owned()
+                $crate::keywords::Keyword::name(keyword).to_owned()
             }
         }
     )*};
@@ -57,14 +93,11 @@ macro_rules! keywords {
     (@name $variant:ident $text:literal) => { $text };
 }
 
-pub(crate) use keywords;
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     keywords! {
-        #[derive(Debug)]
         enum Affinity {
             ClientIp = "ClientIP",
             None,
@@ -77,6 +110,6 @@ mod tests {
         assert_eq!(Affinity::parse("ClientIP"), Some(Affinity::ClientIp));
         assert_eq!(Affinity::parse("ClientIp"), None);
         assert_eq!(Affinity::parse(""), None);
-        assert!(Affinity::None.is("None") && !Affinity::None.is(None));
+        assert!(Affinity::None.is("None") && !Affinity::None.is(&None));
     }
 }
