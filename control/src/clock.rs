@@ -1,9 +1,6 @@
 //! Clock and randomness for requests.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "draws random numbers and reads the clock"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::catalog::{Context, User};

@@ -3,7 +3,7 @@
 //! On an idle machine, a wakeup costs more than the check that it is for. So checks do not sleep
 //! for their period, but until its next multiple on a clock that they share.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::LazyLock;
 use std::time::Duration;

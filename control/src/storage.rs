@@ -5,7 +5,7 @@
 //! is lost, it fails with [`StoreFailure::OutcomeUnknown`]: the key's contents cannot tell whose
 //! write it was, since other clients may write the same bytes.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 mod contact;
 pub mod encryption;

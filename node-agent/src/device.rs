@@ -11,7 +11,7 @@
 //!
 //! With `claims`, the scheduler chooses the devices instead, and they too arrive through `cdi`.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 mod access;
 mod cdi;

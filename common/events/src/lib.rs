@@ -4,7 +4,7 @@
 //! what is queued. A repeated Event increments the count of the existing object;
 //! [`kontiki_rules::events`] decides which those are.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 pub mod limits;
 mod spam_filter;

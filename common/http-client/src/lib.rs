@@ -166,7 +166,7 @@ fn exchange(
         let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
 
         // Its failure is also that of the response or of its body.
-        #[allow(clippy::disallowed_methods, reason = "spawns a task")]
+        #[allow(clippy::disallowed_methods)]
         tokio::spawn(connection.with_upgrades());
         sender.send_request(request).await
     })

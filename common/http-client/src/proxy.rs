@@ -89,7 +89,7 @@ impl Proxies {
     }
 
     pub fn from_environment() -> Self {
-        #[allow(clippy::disallowed_methods, reason = "reads the environment")]
+        #[allow(clippy::disallowed_methods)]
         Self::new(|name| std::env::var(name).ok())
     }
 

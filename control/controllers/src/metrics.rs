@@ -1,7 +1,7 @@
 //! The metrics of upstream's work queues. The controllers share one queue here, so each counts its
 //! own keys in it.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::HashMap;
 use std::time::Instant;

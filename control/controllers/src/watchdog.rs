@@ -42,7 +42,7 @@ impl Watchdog {
 }
 
 /// Records that the controllers work now.
-#[allow(clippy::disallowed_methods, reason = "reads the clock")]
+#[allow(clippy::disallowed_methods)]
 pub(crate) fn feed_now(watchdog: &Watchdog) {
     watchdog.feed(tokio::time::Instant::now().into_std());
 }

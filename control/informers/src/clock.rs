@@ -5,7 +5,7 @@
 //! suspend, [`follow`] starts a new run with a new clock. That is as safe as a change of leader,
 //! and no controller has to cope with jumps by itself.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Calls authorization webhooks, and caches their verdicts.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::HashMap;
 use std::error::Error;

@@ -383,7 +383,7 @@ impl HttpServer {
     }
 
     /// An in-process client that acts as `user`.
-    #[allow(clippy::disallowed_methods, reason = "reads the clock")]
+    #[allow(clippy::disallowed_methods)]
     pub(crate) fn in_process_client(&self, user: User) -> kube::Client {
         let server = self.clone();
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {

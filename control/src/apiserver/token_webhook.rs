@@ -3,7 +3,7 @@
 //! Anybody can send a token, and does so before waiting for a seat. So the calls in flight are
 //! limited, and refused tokens are the first to leave the cache.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 //! Reads and idempotent calls are repeated after any outage. A transaction is repeated only if it is
 //! certainly not in the log.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::error::Error;
 use std::iter::successors;

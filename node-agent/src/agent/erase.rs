@@ -1,7 +1,7 @@
 //! Deletes an agent's files, for `kontiki reset`. Its pods must be gone: see
 //! [`super::remove_pods`].
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

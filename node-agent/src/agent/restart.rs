@@ -3,7 +3,7 @@
 //! Its Lease, its bridge, its routes and its rules all derive from the Node that it has registered.
 //! A start derives them anyway, so no feature has to follow such a change by itself.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use super::lock_out::stop_pods;
 use crate::config::AgentConfig;

@@ -1,10 +1,7 @@
 //! Looks at the machine. Kernel features are tried, because modules may be built in, or loaded on
 //! demand.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "spawns a thread and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};

@@ -1,6 +1,6 @@
 //! The agent's Events, which [`kontiki_events`] writes under the kubelet's name.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use k8s_openapi::jiff::Timestamp;

@@ -6,7 +6,7 @@
 //! long it has followed the store. If it began after this watcher's last request, a restore is
 //! possible. This costs little: a server that has restarted mostly answers 410 anyway.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -233,7 +233,7 @@ impl Resource for Unparsed {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "reads the clock")]
+#[allow(clippy::disallowed_methods)]
 mod tests {
     use std::convert::Infallible;
     use std::time::Instant;

@@ -2,7 +2,7 @@
 //!
 //! They are read at each start of a container, because drivers write them when they load.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -7,7 +7,7 @@
 //! A pod is in the `records` on disk before a driver is called for it, and until the driver has
 //! confirmed the end. So no crash leaves a device prepared. Calls hold only their claim's lock.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 mod drivers;
 mod health;

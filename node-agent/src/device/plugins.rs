@@ -1,6 +1,6 @@
 //! Accepts device plugins, follows their lists of devices, and calls them.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+#![allow(clippy::disallowed_methods)]
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //!
 //! The Lease has a task of its own, so the node of such an agent would stay Ready.
 
-#![allow(clippy::disallowed_methods, reason = "starts a thread")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;

@@ -4,10 +4,7 @@
 //! A provider reads a `CredentialProviderRequest` and prints a `CredentialProviderResponse`, which
 //! says for which images and how long it may be reused.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "runs programs and reads the clock"
-)]
+#![allow(clippy::disallowed_methods)]
 
 mod config;
 

@@ -3,7 +3,7 @@
 //!
 //! A pin is an empty file among the pod's volumes, and goes with them.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
 use std::io;

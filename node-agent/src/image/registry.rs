@@ -4,7 +4,7 @@
 //! because users need to know and because only an unreachable registry lets an imported image
 //! satisfy `Always` (see [`super`]).
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 pub(super) mod config;
 

@@ -1,6 +1,6 @@
 //! Notices steps of the wall clock, which timers do not.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::time::Instant;
 

@@ -8,7 +8,7 @@
 //! - `<data>/kubelet/`: seccomp profiles, plugins' sockets and CSI mounts, unless they are in
 //!   `/var/lib/kubelet`.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read as _};

@@ -3,7 +3,7 @@
 //! Most clients dial with Go's library and a bare path, which it then sends as `:authority`. That is
 //! no valid authority, so the `h2` crate would reset every such request without [`UrlAuthority`].
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::convert::Infallible;
 use std::io;

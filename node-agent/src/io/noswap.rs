@@ -3,7 +3,7 @@
 //! The node's `/run` lacks that option, and a remount cannot add it. One tmpfs serves all pods,
 //! because each mount of the node slows every start of a container.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 //! A reboot empties the runtime's journal, and the API may not have heard of a start. A record is
 //! the file `<data>/pods/<uid>/<container>.started`, with the attempt and the container's id.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::fs::File;
 use std::io::{self, Read as _};

@@ -1,9 +1,6 @@
 //! `/containerLogs`: the log of a container.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and spawns tasks"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::HashMap;
 use std::str::FromStr;

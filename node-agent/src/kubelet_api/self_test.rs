@@ -3,7 +3,7 @@
 //! `kontiki upgrade` asks before it keeps a new release. An idle node would otherwise pass with a
 //! runtime that can start no container.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+#![allow(clippy::disallowed_methods)]
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

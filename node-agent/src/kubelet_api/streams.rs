@@ -1,6 +1,6 @@
 //! Handles requests for exec, attach and port-forward up to the upgrade of the connection.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+#![allow(clippy::disallowed_methods)]
 
 use axum::extract::ws::{WebSocket, WebSocketUpgrade};
 use axum::extract::{FromRequestParts as _, Path, Query, Request, State};

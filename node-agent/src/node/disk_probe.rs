@@ -3,7 +3,7 @@
 //! Heartbeats need no disk, so they say nothing about it. A node that is not ready loses its
 //! replicas, and therefore the probe asks little: to overwrite one byte, with plenty of time.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::fs::File;
 use std::io::{self, Write as _};

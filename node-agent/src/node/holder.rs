@@ -5,10 +5,7 @@
 //! A machine that has only changed its address need not wait: it finds the former one in its run
 //! directory, which no image of a disk contains.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};

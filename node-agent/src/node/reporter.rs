@@ -1,6 +1,6 @@
 //! Maintains this machine's Node object.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::pin::pin;

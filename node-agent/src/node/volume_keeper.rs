@@ -4,7 +4,7 @@
 //! [`Survey`]. One does so at a time, so that nobody acts on an answer that another has outdated.
 //! Without an answer, nothing is deleted.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 mod room;
 mod sizes;

@@ -4,7 +4,7 @@
 //! A project quota tells the usage in one system call. Other volumes are walked, and the longer
 //! that takes, the more rarely.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::io;

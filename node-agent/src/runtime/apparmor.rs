@@ -4,10 +4,7 @@
 //! it is missing. Each process that the shim starts in the container then asks the kernel to apply
 //! the profile at `execve`, so that it need not allow the setup.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "starts processes and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::os::fd::AsFd;

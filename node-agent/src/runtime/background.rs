@@ -1,6 +1,6 @@
 //! A thread that keeps up a fault of `kontiki dev` for as long as its handle lives.
 
-#![allow(clippy::disallowed_methods, reason = "spawns a thread")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -6,10 +6,7 @@
 //! `cgroup.kill`. A missing controller is a warning and not an error, because a pod without a
 //! memory limit is better than no pod.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 mod devices;
 mod hierarchy;

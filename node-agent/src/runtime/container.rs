@@ -1,10 +1,7 @@
 //! Starts containers: the parent's half, which runs in the shim. `child` is the other half.
 //! [`mod@join`] starts more processes in a running container.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 mod child;
 mod command;

@@ -1,6 +1,6 @@
 //! Describes the device nodes of this machine for a container's plan.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};

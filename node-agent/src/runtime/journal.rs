@@ -4,7 +4,7 @@
 //! [`ShimState`]. A restarted agent gets that state from a live shim, and replays the journal of a
 //! dead one. `/run` is a tmpfs, so journals do not survive a reboot, as their processes do not.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};

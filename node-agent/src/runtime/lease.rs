@@ -8,7 +8,7 @@
 //! Times are those of `CLOCK_BOOTTIME`, which nobody sets and which includes the time that the
 //! machine was suspended.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -6,10 +6,7 @@
 //! its own pods, and can undo its changes to a connection. Traffic that leaves the pod network is
 //! masqueraded.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 mod arp;
 pub(crate) mod boundary_rules;

@@ -5,7 +5,7 @@
 //! A client that drops its streams closes the process's stdin, and its later output fails with
 //! `EPIPE`; a terminal hangs up. The process itself is killed only by [`SessionControl::kill`].
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::os::fd::OwnedFd;

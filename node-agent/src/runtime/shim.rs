@@ -7,7 +7,7 @@
 //! loop serves the agent's connection, a pidfd per container, which unlike SIGCHLD cannot be
 //! missed, and the containers' output.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 mod attach;
 mod exec;

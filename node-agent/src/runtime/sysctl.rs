@@ -1,7 +1,7 @@
 //! Sysctls of a pod. Only namespaced ones are allowed: any other changes the node's kernel
 //! (CVE-2022-0811).
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::path::Path;
 

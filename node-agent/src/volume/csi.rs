@@ -7,10 +7,7 @@
 //! Mount points are in the kubelet directory, apart from the pod's other files. Nothing there is
 //! deleted recursively.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 mod drivers;
 mod error;

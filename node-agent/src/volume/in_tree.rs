@@ -5,10 +5,7 @@
 //! driver. A disk is staged once for the node, and bind-mounted for each pod. Every step is
 //! idempotent, and mount points are removed only by `rmdir`.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "starts processes, and uses the disk and the clock"
-)]
+#![allow(clippy::disallowed_methods)]
 
 mod fc;
 mod file_system;

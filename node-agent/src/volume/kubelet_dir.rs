@@ -4,7 +4,7 @@
 //! their containers, so each volume is a bind mount. Mount points are removed only by `rmdir`,
 //! which cannot reach the data.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;

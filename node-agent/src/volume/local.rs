@@ -5,7 +5,7 @@
 //! or the new state. [`export`] and [`import`] copy a volume between nodes, in the format of
 //! [`stream`].
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk and the clock")]
+#![allow(clippy::disallowed_methods)]
 
 mod disk_identity;
 mod export;

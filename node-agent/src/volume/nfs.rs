@@ -5,10 +5,7 @@
 //! files, and are removed only by `rmdir`. They are also the only record of what is mounted, and a
 //! reboot removes both.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "starts threads and processes, and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 mod share;
 

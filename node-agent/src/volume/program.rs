@@ -1,7 +1,7 @@
 //! Runs the programs that connect, format and mount volumes. They block for as long as the storage
 //! is away, so each has a deadline.
 
-#![allow(clippy::disallowed_methods, reason = "starts processes")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::process::{Output, Stdio};

@@ -3,7 +3,7 @@
 //! The volume's directory records its project in a trusted extended attribute. The directory's own
 //! project ID would not do: a pod can change it, and the agent would then set another's limit.
 
-#![allow(clippy::disallowed_methods, reason = "draws random numbers")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::ops::Range;

@@ -136,7 +136,7 @@ impl Writer {
         Worker::start("wal", signal, move |cause| writer.timed_step(cause))
     }
 
-    #[allow(clippy::disallowed_methods, reason = "reads the clock")]
+    #[allow(clippy::disallowed_methods)]
     fn timed_step(&mut self, cause: Cause) -> Next {
         *self.shared.busy_since.lock() = Some(Instant::now());
         let next = self.step(cause);

@@ -1,6 +1,6 @@
 //! A certificate authority, which signs certificates and signing requests.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 mod holders;
 

@@ -1,6 +1,6 @@
 //! The keys that all servers of a cluster share. Kept in the store and cached on disk.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::path::Path;
 use std::{fs, io};

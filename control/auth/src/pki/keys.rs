@@ -1,6 +1,6 @@
 //! All secret keys that the servers of a cluster share, as files and as sent to joining servers.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::fmt;
 use std::os::unix::fs::PermissionsExt as _;

@@ -3,7 +3,7 @@
 //! Signing takes less than 0.1 ms, so the first handshake after the renewal time issues the next
 //! certificate. This needs no background task.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::fmt;
 use std::ops::Range;

@@ -5,7 +5,7 @@
 //! receive it when they join. The store reloads changed certificate files, so a renewal only writes
 //! a file.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 mod authority;
 

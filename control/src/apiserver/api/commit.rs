@@ -7,7 +7,7 @@
 //! loser decides again. There is no separate counter that could drift from the objects, and status
 //! updates of pods do not get in the way.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::Arc;
 

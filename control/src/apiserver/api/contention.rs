@@ -4,7 +4,7 @@
 //! If n writers did so at once, one would win each round, at the cost of n² attempts. So the losers
 //! queue per object. A write that meets no conflict never touches a queue.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

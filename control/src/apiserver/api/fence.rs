@@ -14,7 +14,7 @@
 //! another server, of any release, replaces the token, so they fail and decide again. The next
 //! leader waits until the round has ended.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};

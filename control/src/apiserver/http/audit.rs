@@ -3,7 +3,7 @@
 //! The last event is written when the [`Trail`] is dropped, so a client cannot avoid it by
 //! disconnecting.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::net::IpAddr;
 use std::sync::Arc;

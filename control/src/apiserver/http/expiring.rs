@@ -3,7 +3,7 @@
 //! hyper does not poll a body whose client does not read, so a timer within the body would never
 //! fire. This one has a task of its own.
 
-#![allow(clippy::disallowed_methods, reason = "spawns a task")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::Arc;
 use std::task::Context;

@@ -4,7 +4,7 @@
 //! A joining server receives all keys of the cluster. Until it expires, a token for servers is
 //! therefore as powerful as the administrator's certificate.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -3,7 +3,7 @@
 //! Each request finds its series by a hash of the labels, so it allocates nothing. The number of
 //! series is limited, because only served resources have one.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, RandomState};

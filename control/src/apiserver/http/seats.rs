@@ -1,6 +1,6 @@
 //! Queues requests until [`crate::apiserver::fairness`] assigns them a seat.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::HashMap;
 use std::pin::Pin;

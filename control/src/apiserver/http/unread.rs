@@ -3,7 +3,7 @@
 //! The port's own timeout sees only large messages, and only a connection on which none of them
 //! makes progress. This one sees chunks of any size, and each stream of an HTTP/2 connection.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::pin::Pin;
 use std::sync::Arc;

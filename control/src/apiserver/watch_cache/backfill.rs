@@ -3,7 +3,7 @@
 //! Most caches start at their first use, but clients may hold older resource versions, from a write
 //! or from another server. A second cache replays the store from there, and hands over its changes.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::time::Instant;
 

@@ -1,7 +1,7 @@
 //! Keeps a cache up to date: lists once, then watches. Resumes a broken watch, and lists again if
 //! its revision has been compacted, or the store has been restored.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! 410 from its watch, and would list for ever. A hold therefore lets the window grow to the size
 //! of the list: beyond that, listing again is cheaper than replaying the changes.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

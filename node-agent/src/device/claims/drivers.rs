@@ -3,10 +3,7 @@
 //!
 //! A driver has two instances during its rolling update. Calls go to the newest that is reachable.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "spawns tasks and reads the clock"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

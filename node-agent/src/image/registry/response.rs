@@ -1,6 +1,6 @@
 //! Reads small responses, and turns unsuccessful ones into errors with the registry's own message.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Runs a server for each port of the data plane.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::io;

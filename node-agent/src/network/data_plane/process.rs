@@ -1,6 +1,6 @@
 //! The life of a data plane: it follows its agent, waits for a successor, and drains.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+#![allow(clippy::disallowed_methods)]
 
 use std::convert::Infallible;
 use std::io;

@@ -7,10 +7,7 @@
 //! An agent that renews the Lease, but cannot start a data plane of its own, can [`declare`] the
 //! routes stale.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::convert::Infallible;
 use std::io::ErrorKind;

@@ -4,7 +4,7 @@
 //! sends a frame with a [`Port`] for each of its sockets, and then `null`. The successor takes over
 //! by putting its own socket in that place, and the agent closes the connection.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::fs::File;
 use std::io;

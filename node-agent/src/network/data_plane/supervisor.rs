@@ -1,10 +1,7 @@
 //! The agent's side of its data plane: starts it, keeps it informed, and replaces it if it fails
 //! or hangs.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "starts a process and reads the clock"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::convert::Infallible;
 use std::io;

@@ -3,10 +3,7 @@
 //! A resolver that has failed is asked last, until a health check in the background gets an answer.
 //! Only forwarded queries are limited, so silent resolvers never affect the cluster's own names.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "draws random numbers, reads the clock and spawns tasks"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::HashMap;
 use std::io;

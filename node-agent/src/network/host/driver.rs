@@ -1,6 +1,6 @@
 //! Waits for other programs to change the machine's network, and repairs what pods need.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::net::IpAddr;

@@ -3,10 +3,7 @@
 //! Each request uses the rules, endpoints and certificates of its moment. Connections outlive all
 //! changes of them, and even the port on which they arrived.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "spawns tasks, reads the clock and draws random numbers"
-)]
+#![allow(clippy::disallowed_methods)]
 
 mod backends;
 mod connections;

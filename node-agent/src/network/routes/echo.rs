@@ -1,6 +1,6 @@
 //! Asks a machine for an ICMP echo, as `ping` does.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -158,7 +158,7 @@ pub(crate) fn forget_datagrams(socket: &Socket, stale: &Stale) -> io::Result<()>
 pub(crate) struct HandshakeSweeper(Option<mpsc::SyncSender<Stale>>);
 
 impl HandshakeSweeper {
-    #[allow(clippy::disallowed_methods, reason = "starts a thread")]
+    #[allow(clippy::disallowed_methods)]
     pub(crate) fn sweep(&mut self, stale: Stale) -> io::Result<()> {
         if stale.gone.is_empty() {
             return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! Unlike kube-proxy, the agent never shrinks the table, and keeps a timeout that somebody has set.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! `healthCheckNodePort`: tells an external load balancer whether this node has pods of a Service.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,6 +1,6 @@
 //! Turns changed Services and host ports into held ports, kernel rules and Events.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
@@ -346,7 +346,7 @@ impl Router {
             None => rules.lock().change(&changes),
         };
 
-        #[allow(clippy::disallowed_methods, reason = "reads the clock")]
+        #[allow(clippy::disallowed_methods)]
         let started = std::time::Instant::now();
         let writing = async {
             let written = crate::io::spawn_blocking(write).await;

@@ -1,7 +1,7 @@
 //! Watches what the node has left, removes images that no pod needs and kept volumes, and stops
 //! pods when that is not enough.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -3,7 +3,7 @@
 //! The evictor calls it at regular intervals, and before it stops a pod for lack of disk space.
 //! Which images go is decided in [`crate::eviction::images`].
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::time::{Duration, Instant};
 

@@ -2,7 +2,7 @@
 //!
 //! Walking a pod's files is expensive, so its figures are kept for a while, as a kubelet's are.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Samples the resource usage of this node and its pods.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Measures local volumes. A walk can outlast the request that has begun it, and the next request
 //! then waits for the same walk.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -3,7 +3,7 @@
 //! A handler is only ever looked up among the programs that the node's administrator has installed,
 //! so no object of the API chooses a program.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

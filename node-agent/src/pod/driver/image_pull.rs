@@ -3,7 +3,7 @@
 //! `Always` contacts the registry. An imported image may not exist in any registry, so it is used
 //! if the registry does not respond within [`IMPORTED_TIMEOUT`]; see [`crate::image`].
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 //!
 //! Any tenant can create such pods. So they share one request, which runs in the background.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::HashMap;
 use std::sync::Arc;

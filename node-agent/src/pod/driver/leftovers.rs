@@ -113,7 +113,7 @@ pub(super) async fn remove(context: &Context, uid: &str) {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "uses the disk")]
+#[allow(clippy::disallowed_methods)]
 mod tests {
     use serde_json::json;
 

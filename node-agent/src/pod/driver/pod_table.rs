@@ -41,7 +41,7 @@ impl PodTable {
             .phase
             .as_deref()
             .is_none_or(|phase| PodPhase::Pending.is(phase));
-        #[allow(clippy::disallowed_methods, reason = "reads the clock")]
+        #[allow(clippy::disallowed_methods)]
         let pending_since = is_pending.then(Instant::now);
         let timeline = Timeline::of(&pod);
 

@@ -3,7 +3,7 @@
 //! Pods are identified by uid. Those on the machine that are not in the first complete list are
 //! orphans and are removed. Until then, runtime events of pods without a worker are buffered.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};

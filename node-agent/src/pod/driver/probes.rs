@@ -3,10 +3,7 @@
 //! Liveness and readiness probes start once the startup probe has succeeded. While a deleted pod
 //! stops, only readiness probes go on: they tell Services whether it still serves.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and spawns tasks"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::HashMap;
 use std::sync::Arc;

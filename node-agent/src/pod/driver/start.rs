@@ -1,9 +1,6 @@
 //! Starts containers: builds the runtime's plans from pod specs.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "draws random numbers and reads the clock"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};

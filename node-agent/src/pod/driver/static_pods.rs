@@ -1,7 +1,7 @@
 //! Keeps a mirror pod in the API for each manifest in a directory. The node runs them like any
 //! other pod.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk and the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

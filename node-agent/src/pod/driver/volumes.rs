@@ -1,9 +1,6 @@
 //! Prepares a pod's volumes, and refreshes them while it runs.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "uses the disk and reads the clock"
-)]
+#![allow(clippy::disallowed_methods)]
 
 pub(crate) mod block;
 mod error;

@@ -5,10 +5,7 @@
 //! is acknowledged to the runtime only after the API has it, and a sandbox is removed only after
 //! its exits are acknowledged.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! neither, every file system that a container can write to is mounted `nodev` instead. `mknod`
 //! itself is allowed, as in runc, because package installers use it.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io::{self, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};

@@ -1,6 +1,6 @@
 //! Finds the mounted cgroup hierarchies in `/proc/self/mountinfo`.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::io;

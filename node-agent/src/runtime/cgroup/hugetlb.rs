@@ -3,7 +3,7 @@
 //! Each size has two limits. That on reservations makes `mmap` fail, so that a program can fall
 //! back to ordinary pages. That on use sends SIGBUS to a program that has not reserved.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::path::Path;

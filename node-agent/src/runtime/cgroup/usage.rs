@@ -1,6 +1,6 @@
 //! Resource usage, as the kernel accounts it.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::path::Path;
 

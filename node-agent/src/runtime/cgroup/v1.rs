@@ -4,7 +4,7 @@
 //! Without a unified tree, processes are killed one by one, if possible frozen first: a fork bomb
 //! could outrun the loop.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -9,7 +9,7 @@
 //! In a container, what looks like the root is an ordinary cgroup with the container's processes in
 //! it. They are moved to the leaf `init`, as Docker-in-Docker and k3s do.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::os::fd::OwnedFd;

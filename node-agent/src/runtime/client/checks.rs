@@ -1,9 +1,6 @@
 //! Checks that the runtime works: that shims start and answer, and that a container could start.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "draws random numbers and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::path::Path;
 use std::sync::Arc;

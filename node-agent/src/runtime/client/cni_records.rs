@@ -4,7 +4,7 @@
 //! loss, which its state directory does not. A record without a state directory is an orphan. Its
 //! DEL is repeated until it succeeds, because many plugins need a daemon that starts as a pod.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,7 +1,7 @@
 //! The agent's end of the connection to a shim: matches replies to requests by number and forwards
 //! exits.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::{HashMap, VecDeque};
 use std::io::IoSliceMut;

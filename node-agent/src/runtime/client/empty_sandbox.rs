@@ -4,10 +4,7 @@
 //! The first step is the slow one, and the same for most pods. So the agent keeps one spare empty
 //! sandbox. Nothing has ever run in it.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "draws random numbers, reads the clock and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::net::IpAddr;

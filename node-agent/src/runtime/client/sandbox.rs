@@ -1,6 +1,6 @@
 //! Creates, recovers and removes sandboxes on the agent's side.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks and uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::io::ErrorKind::{ConnectionRefused, ConnectionReset, NotADirectory, NotFound, WouldBlock};

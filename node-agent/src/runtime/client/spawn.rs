@@ -5,10 +5,7 @@
 //! and the file on disk can be upgraded while they run. The copy is executed once, as the zygote
 //! that forks the shims.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "starts processes and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::fs::File;
 use std::io::{self, IoSlice, Read as _, Seek as _};

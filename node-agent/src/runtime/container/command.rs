@@ -1,9 +1,6 @@
 //! Runs a hook or an OCI runtime to its end, within a time limit.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and starts processes"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::os::fd::OwnedFd;

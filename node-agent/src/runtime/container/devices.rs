@@ -10,7 +10,7 @@
 //! An agent in a user namespace cannot create devices. It binds the node's standard ones, which no
 //! id of the namespace owns.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::ffi::{CStr, CString};
 use std::io;

@@ -6,10 +6,7 @@
 //! clone of the container's mounts. That clone, with what the hooks have mounted in it, then
 //! becomes the container's root.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "starts processes and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::fs::File;
 use std::io;

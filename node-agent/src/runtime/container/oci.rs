@@ -7,10 +7,7 @@
 //! The bundle is a tmpfs in a temporary mount namespace, so secrets in the environment never reach
 //! a disk.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock, starts processes and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 pub(super) mod bundle;
 mod config;

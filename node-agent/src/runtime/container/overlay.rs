@@ -10,7 +10,7 @@
 //! `volatile` avoids syncing the whole disk when a container exits. The upper directory cannot be
 //! mounted again afterwards, which never happens: a restart gets a new one.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::ffi::CString;
 use std::io;

@@ -6,7 +6,7 @@
 //! each container's first process there: only then the container can mount its own `/proc` and
 //! `/sys`. Files keep their ids on disk, and the mounts translate them.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io::{self, Read as _};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};

@@ -1,6 +1,6 @@
 //! Turns the volumes of a plan into detached mounts. Runs in the shim.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};

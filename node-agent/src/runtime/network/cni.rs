@@ -3,10 +3,7 @@
 //! The configuration is read for each pod, because a DaemonSet usually installs it after the agent
 //! has started. A copy is recorded for the pod, so the same plugins disconnect it.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "starts processes and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 mod named_namespace;
 

@@ -3,7 +3,7 @@
 //! Unlike netem, a queue takes only chosen packets of an interface, and ends with its socket. The
 //! packets stay in the kernel, which only tells their numbers.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::VecDeque;
 use std::io;

@@ -6,10 +6,7 @@
 //! cannot read back. They come last, so the administrator's own rules still apply. On the node
 //! itself, pods reach only what Services lead to.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "starts processes and uses the disk"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::path::PathBuf;

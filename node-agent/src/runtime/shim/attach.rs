@@ -4,7 +4,7 @@
 //! A client that reads slowly slows the container down, as with other runtimes: losing output would
 //! be worse.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::os::fd::OwnedFd;
 use std::time::SystemTime;

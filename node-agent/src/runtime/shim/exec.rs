@@ -3,7 +3,7 @@
 //! The shim waits for their start and their exit in its event loop, because a container can delay
 //! both.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};

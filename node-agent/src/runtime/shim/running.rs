@@ -1,6 +1,6 @@
 //! A running container in its shim: pidfd, output pipes, log file and kill deadline.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};

@@ -1,6 +1,6 @@
 //! Creates, signals and reaps processes, and closes inherited descriptors.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::ffi::{CStr, CString, c_char, c_int, c_long};
 use std::io;

@@ -3,7 +3,7 @@
 //! A driver's registrar listens on a socket in `plugins_registry`, and tells the driver's name and
 //! its own socket. DRA drivers and some device plugins register this way too.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};

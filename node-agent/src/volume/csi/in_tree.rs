@@ -182,7 +182,7 @@ async fn is_staged_otherwise(plugin: &Plugin, records: &Records) -> io::Result<b
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "uses the disk")]
+#[allow(clippy::disallowed_methods)]
 mod tests {
     use serde_json::{from_value, json};
 

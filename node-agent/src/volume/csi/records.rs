@@ -1,7 +1,7 @@
 //! The CSI volumes that may be mounted, on disk. Unmounting must work after a restart, when the pod
 //! is gone from the API.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

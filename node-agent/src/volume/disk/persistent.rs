@@ -1,6 +1,6 @@
 //! Directories that outlive their pods, and the links by which a pod finds its own.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::fs::DirBuilder;
 use std::io;

@@ -4,7 +4,7 @@
 //! the server has made in the meantime, and the copy saves the Secrets that were written with that
 //! one.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;

@@ -4,7 +4,7 @@
 //! Every API server does so, because each serves discovery. Each APIService has a task of its own,
 //! so a server that hangs delays no other.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

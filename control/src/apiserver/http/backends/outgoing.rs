@@ -4,7 +4,7 @@
 //! Only [`Backends::get_json`] follows redirects, because only it sends no credentials and no
 //! objects. Services are never reached through a proxy.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};

@@ -5,7 +5,7 @@
 //! [`Backends::server_of_service`] leads anywhere, but only administrators can configure what uses
 //! it.
 
-#![allow(clippy::disallowed_methods, reason = "draws random numbers")]
+#![allow(clippy::disallowed_methods)]
 
 use std::net::IpAddr;
 

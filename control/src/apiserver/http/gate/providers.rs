@@ -1,6 +1,6 @@
 //! Tokens of OpenID Connect providers, whose keys are fetched when a token needs them.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! `/livez`, `/readyz` and `/healthz`: named checks, with the responses of Kubernetes' `healthz`
 //! package. ComponentStatuses are an older view of the same.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::Arc;
 use std::time::Instant;

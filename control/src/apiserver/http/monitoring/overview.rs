@@ -1,7 +1,7 @@
 //! `/kontiki/v1/status`: the members as this server finds them, and how long a write takes right
 //! now.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::sync::Arc;
 use std::time::Instant;

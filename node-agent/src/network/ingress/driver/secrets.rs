@@ -2,7 +2,7 @@
 //!
 //! An agent may read only Secrets that it can name, so it cannot watch all of them.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Opens the proxy's ports while they are needed, and reports them in the Node, from which the
 //! cluster sets the status of Ingresses.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

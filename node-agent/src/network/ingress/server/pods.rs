@@ -4,10 +4,7 @@
 //! that a pod may have seen is repeated only if it does no harm twice, and only after the pod has
 //! closed the connection or has become unreachable: a machine that loses power closes nothing.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and spawns tasks"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::HashMap;
 use std::error::Error as _;

@@ -1,9 +1,6 @@
 //! Answers one request: has the rules of its port pass it on, and returns the response.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "draws random numbers and spawns tasks"
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::future::poll_fn;
 use std::net::IpAddr;

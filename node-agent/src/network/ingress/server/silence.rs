@@ -1,6 +1,6 @@
 //! A connection that fails when nothing has passed through it for a while.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::pin::Pin;

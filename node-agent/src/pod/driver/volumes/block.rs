@@ -1,6 +1,6 @@
 //! Raw block volumes. A container gets a device node of its own, which its cgroup lets it open.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::io;
 use std::os::unix::fs::FileTypeExt as _;

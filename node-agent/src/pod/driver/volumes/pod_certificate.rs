@@ -3,7 +3,7 @@
 //! The key never leaves the node. A restarted agent has forgotten it and asks anew; the pod keeps
 //! its files meanwhile.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use k8s_openapi::api::core::v1::{Pod, PodCertificateProjection};
 use k8s_openapi::jiff::Timestamp;

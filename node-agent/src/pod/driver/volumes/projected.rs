@@ -1,7 +1,7 @@
 //! Volumes that are made of API objects: ConfigMaps, Secrets, tokens, certificates and the pod's
 //! own fields.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -4,7 +4,7 @@
 //! The shim resolves the sources, as for its own containers. The runtime gets no path that a pod
 //! could change.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

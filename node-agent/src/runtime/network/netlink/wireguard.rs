@@ -1,6 +1,6 @@
 //! Configures a WireGuard interface by generic netlink. The private key exists only in the kernel.
 
-#![allow(clippy::disallowed_methods, reason = "draws random numbers")]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
 use std::io;

@@ -50,7 +50,7 @@ pub(super) fn take_chunk(events: &mut impl Iterator<Item = WatchEvent>) -> Vec<W
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::disallowed_methods, reason = "reads the clock")]
+    #![allow(clippy::disallowed_methods)]
 
     use std::sync::Arc;
 
