@@ -3,13 +3,13 @@
 //! Both of cosign's formats are read: the tag `sha256-….sig`, and since version 3 a Sigstore bundle
 //! that refers to the image. Certificates and the transparency log are not checked.
 
-mod formats;
-
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use rustls_pki_types::SubjectPublicKeyInfoDer;
 use rustls_pki_types::pem::PemObject as _;
+use serde_json::Value;
 
-use self::formats::{Signed, bundle, simple_signing};
 use super::limits::{SIGNATURE_BYTES_MAX, SIGNATURES_MAX};
 use super::oci::{Descriptor, Index, Manifest};
 use super::reference::{Reference, normalize_registry};
@@ -20,6 +20,7 @@ use crate::go_json;
 /// The DER that precedes the point in every P-256 public key.
 const P256: &[u8] =
     b"\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00";
+const STATEMENT: &str = "application/vnd.in-toto+json";
 
 /// A key that must have signed the images in its scope. Of several keys for an image, one is
 /// enough.
@@ -74,6 +75,12 @@ impl TrustedKey {
             .verify(&signed.message, &signed.signature)
             .is_ok()
     }
+}
+
+/// A message that vouches for the image, with its unverified signature.
+struct Signed {
+    message: Vec<u8>,
+    signature: Vec<u8>,
 }
 
 /// Returns the fingerprint of a key that has signed the manifest or index `image`.
@@ -134,6 +141,44 @@ fn found<T>(result: Result<T, PullError>) -> Result<Option<T>, PullError> {
         Err(PullError::Refused(_)) => Ok(None),
         other => other.map(Some),
     }
+}
+
+// Both formats are read by index, because a derived struct would also accept a JSON array.
+fn simple_signing(layer: &Descriptor, payload: &[u8], image: &str) -> Option<Signed> {
+    let signature = STANDARD
+        .decode(
+            layer
+                .annotations
+                .as_ref()?
+                .get("dev.cosignproject.cosign/signature")?,
+        )
+        .ok()?;
+    let claims = &serde_json::from_slice::<Value>(payload).ok()?["critical"];
+    let vouches = claims["type"] == "cosign container image signature"
+        && claims["image"]["docker-manifest-digest"] == image;
+    vouches.then(|| Signed {
+        message: payload.to_vec(),
+        signature,
+    })
+}
+
+fn bundle(bytes: &[u8], image: &str) -> Option<Signed> {
+    let envelope = &serde_json::from_slice::<Value>(bytes).ok()?["dsseEnvelope"];
+    let payload = STANDARD.decode(envelope["payload"].as_str()?).ok()?;
+    let signature = STANDARD
+        .decode(envelope["signatures"][0]["sig"].as_str()?)
+        .ok()?;
+    let statement: Value = go_json::from_slice(&payload).ok()?;
+
+    // Other statements, such as the report of a scanner, do not approve the image.
+    let vouches = statement["predicateType"] == "https://sigstore.dev/cosign/sign/v1"
+        && statement["subject"][0]["digest"]["sha256"] == image.strip_prefix("sha256:")?;
+    // DSSE signs the payload together with its type and both lengths.
+    let header = format!("DSSEv1 {} {STATEMENT} {} ", STATEMENT.len(), payload.len());
+    vouches.then(|| Signed {
+        message: [header.as_bytes(), &payload].concat(),
+        signature,
+    })
 }
 
 #[cfg(test)]
