@@ -28,8 +28,9 @@ pub(super) enum EvaluationError {
     Run(#[from] Error),
     #[error(transparent)]
     OutOfBudget(#[from] OutOfBudget),
+    /// The cause is text, since a chain of variables may be too long to recurse along.
     #[error("composited variable {name:?} fails to evaluate: {cause}")]
-    Variable { name: String, cause: Box<Self> },
+    Variable { name: String, cause: String },
 }
 
 /// An expression without a value, as messages show it.
@@ -319,7 +320,7 @@ impl<'a> Scope<'a> {
             {
                 Some(&(&name, Err(cause))) => EvaluationError::Variable {
                     name: name.to_owned(),
-                    cause: Box::new(cause.clone()),
+                    cause: cause.to_string(),
                 },
                 _ => error.into(),
             }
