@@ -13,7 +13,18 @@ pub const PEER_PORT: u16 = 2380;
 /// The type of the condition. Only Services with an address from the pool have it.
 pub const ANNOUNCED: &str = "Announced";
 
-/// The condition's message.
+/// The condition's message. An agent answers ARP if the message is the one for its node, so the
+/// wording must stay the same in all releases.
 pub fn announced_by(node: &str) -> String {
     format!("node {node} answers ARP for the address")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_announcement_is_worded_as_released_agents_expect() {
+        assert_eq!(announced_by("a"), "node a answers ARP for the address");
+    }
 }
