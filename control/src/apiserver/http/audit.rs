@@ -5,6 +5,8 @@
 
 #![allow(clippy::disallowed_methods)]
 
+mod last_frame;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -23,6 +25,7 @@ use kontiki_schema::strict;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use self::last_frame::hold_until_last_frame;
 use super::negotiate::media_type;
 use super::{Exchange, body, seats};
 use crate::apiserver::audit::{AuditLog, Event, Level, Recording, Sink, Stage, object_reference};
@@ -143,7 +146,7 @@ impl Trail {
         }
     }
 
-    /// Keeps the trail open until the response is sent.
+    /// Keeps the trail open until the last frame of the response is about to be sent.
     pub(super) fn response(
         self: Arc<Self>,
         response: Response<Body>,
@@ -163,7 +166,7 @@ impl Trail {
         if self.has_objects && self.recording.level == Level::RequestResponse {
             body = self.capture(&parts.headers, body, |state| &mut state.response);
         }
-        seats::holding(Response::from_parts(parts, body), self)
+        Response::from_parts(parts, hold_until_last_frame(body, self))
     }
 
     fn capture(
@@ -178,9 +181,12 @@ impl Trail {
                 .map(|value| (CONTENT_TYPE, value.clone())),
         );
 
-        let trail = self.clone();
+        // A body may outlive the response, and must not delay the last event.
+        let trail = Arc::downgrade(self);
         Body::new(body.inspect_frame(move |frame| {
-            if let Some(data) = frame.data_ref() {
+            if let Some(data) = frame.data_ref()
+                && let Some(trail) = trail.upgrade()
+            {
                 side(&mut trail.state.lock()).push(data);
             }
         }))
