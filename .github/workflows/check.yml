@@ -28,7 +28,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Pods need root, cgroups, and directories that are not on overlayfs.
       options: --privileged --init --cgroupns=host --volume /tmp --volume /var/tmp
     steps:

@@ -37,7 +37,7 @@ jobs:
         suite: ${{ fromJSON(needs.list.outputs.suites) }}
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Pods need root, cgroups, and directories that are not on overlayfs.
       options: --privileged --init --cgroupns=host --volume /tmp --volume /var/tmp
     steps:

@@ -16,7 +16,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     # A program that is linked on Debian 12 also runs on RHEL 9 and Ubuntu 22.04.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
     - uses: actions/checkout@v5
       with: {persist-credentials: false}
@@ -43,7 +43,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Pods need root, cgroups, and directories that are not on overlayfs.
       options: --privileged --init --cgroupns=host --volume /tmp --volume /var/tmp
     steps:

@@ -182,8 +182,9 @@ fn spdy(data: &[u8]) -> bool {
 /// guess.
 fn layer(data: &[u8]) -> bool {
     let mut archive = data.to_vec();
-    for block in archive
-        .chunks_exact_mut(512)
+    let (blocks, _) = archive.as_chunks_mut::<512>();
+    for block in blocks
+        .iter_mut()
         .filter(|block| block[257..].starts_with(b"ustar"))
     {
         let mut header = Header::from_byte_slice(block).clone();

@@ -77,7 +77,7 @@ const GO_DATA: [(&str, &str, &str); 7] = [
 /// kubectl learns its version from the linker.
 const LINKER_FLAGS: &str = "-ldflags=-s -w -X k8s.io/component-base/version.gitMajor=1 \
     -X k8s.io/component-base/version.gitMinor=37 -X k8s.io/component-base/version.gitVersion=v1.37.2";
-const JAVASCRIPT_CLIENT_VERSION: &str = "1.4.0";
+const JAVASCRIPT_CLIENT_VERSION: &str = "2.0.3";
 
 pub struct Clients {
     home: PathBuf,

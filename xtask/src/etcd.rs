@@ -43,7 +43,7 @@ pub fn release(version: &str) -> Result<PathBuf, Failure> {
     }
     if on_path("go").is_none() {
         return Err(Failure::new(
-            "building etcd needs Go 1.26; or name a program with --etcd-bin",
+            "building etcd needs Go 1.27; or name a program with --etcd-bin",
         ));
     }
 

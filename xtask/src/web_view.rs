@@ -9,7 +9,7 @@ use crate::process::{Failure, cache, cargo, path_with_tools, run, step, timed, w
 use crate::{programs, setup};
 
 const PLAYWRIGHT: &str = "playwright==1.66.1";
-const CHECKERS: [&str; 2] = ["typescript@5.9.3", "@biomejs/biome@2.6.11"];
+const CHECKERS: [&str; 2] = ["typescript@7.1.2", "@biomejs/biome@2.6.13"];
 const SCRIPTS: [&str; 2] = [
     "admin/web/src/assets/view.js",
     "admin/web/src/assets/terminal.js",

@@ -16,9 +16,13 @@ runs:
       if [ -e $switch ]; then echo 0 >$switch; fi
 
   - uses: actions/setup-go@v6
-    with: {go-version: "1.26", cache: false}
+    with: {go-version: "1.27", cache: false}
   - uses: actions/setup-node@v6
-    with: {node-version: 22}
+    with: {node-version: 26}
+  - uses: actions/setup-python@v6
+    with: {python-version-file: .python-version}
+  - uses: actions/setup-java@v5
+    with: {distribution: temurin, java-version: 25}
   - uses: mamba-org/setup-micromamba@v2
     with: {init-shell: none}
 

@@ -130,7 +130,7 @@ impl Budget {
                 |threshold| (used > threshold).then_some(used + self.bytes_max / EVICTED_PART / 2);
             return self
                 .threshold
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, raise)
+                .try_update(Ordering::SeqCst, Ordering::SeqCst, raise)
                 .is_ok();
         }
 

@@ -23,7 +23,9 @@ pub fn decode(text: &str) -> Result<Vec<u8>, String> {
 
     BASE64.decode(&joined).map_err(|error| {
         let symbol = match error {
-            DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _) => at,
+            DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol { offset: at, .. } => {
+                at
+            }
             DecodeError::InvalidLength(_) | DecodeError::InvalidPadding => joined.len() / 4 * 4,
         };
         let offset = symbols()

@@ -1,6 +1,6 @@
 module kontiki/schema-oracle
 
-go 1.26.0
+go 1.27.0
 
 require (
 	k8s.io/apimachinery v0.37.4

@@ -203,9 +203,9 @@ impl OpenApi {
 /// `api/v1` or `apis/batch/v1`.
 fn root(kind: &Kind) -> String {
     if kind.group.is_empty() {
-        format!("api/{}", &kind.version)
+        format!("api/{}", kind.version)
     } else {
-        format!("apis/{}/{}", &kind.group, &kind.version)
+        format!("apis/{}/{}", kind.group, kind.version)
     }
 }
 

@@ -262,7 +262,7 @@ impl WatchCache {
 
     /// Key prefix of the resource in the store.
     pub(crate) fn prefix(&self) -> String {
-        format!("/registry/{}/", &self.kind.storage_prefix)
+        format!("/registry/{}/", self.kind.storage_prefix)
     }
 
     /// The revision that the cache has reached.

@@ -240,7 +240,6 @@ impl Reader {
 
 #[cfg(test)]
 mod tests {
-    use futures::{SinkExt as _, StreamExt as _};
     use tokio::io::AsyncWriteExt as _;
 
     use super::*;

@@ -8,7 +8,7 @@ use crate::ids::MemberId;
 
 /// For each follower, the last entry that it may have committed without the leader's knowledge.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Announced(SmallVec<[(MemberId, LogId); 2]>);
+pub(super) struct Announced(SmallVec<(MemberId, LogId), 2>);
 
 impl Announced {
     pub(super) fn record(&mut self, follower: MemberId, entry: LogId) {

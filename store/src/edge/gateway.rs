@@ -119,10 +119,7 @@ impl Gateway {
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let mut client = self.client();
-        client
-            .ready()
-            .await
-            .map_err(|error| Status::unknown(error.to_string()))?;
+        let Ok(()) = client.ready().await;
 
         let request = self.request(head, message);
         // As a stream of one, because receiving the message copies it.

@@ -27,7 +27,7 @@ const NEW_TTL_S: i64 = 3600;
 
 pub(super) async fn run(cluster: Rc<Cluster>) {
     let commit_time = 2 * cluster.plan.latency + cluster.plan.sync_time;
-    for id in FIRST_LEASE.. {
+    for id in FIRST_LEASE..i64::MAX {
         sleep(POLL).await;
         let early = between(Duration::ZERO, commit_time);
         let attempt = cluster.leader().and_then(|leader| {

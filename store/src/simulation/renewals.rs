@@ -36,7 +36,7 @@ pub(super) fn start(cluster: &Rc<Cluster>, record: &Record) {
 }
 
 async fn replenish(cluster: Rc<Cluster>, record: Record, held: Held) {
-    for lease in 1.. {
+    for lease in 1..i64::MAX {
         sleep(millis(50, 300)).await;
         if held.borrow().len() >= LEASES {
             continue;

@@ -82,7 +82,7 @@ pub(crate) struct Registration {
 }
 
 /// Usually a single block.
-pub(crate) type Blocks = SmallVec<[Arc<Block>; 1]>;
+pub(crate) type Blocks = SmallVec<Arc<Block>, 1>;
 
 /// The result of looking up a watcher's next events.
 pub(crate) enum Lookup {

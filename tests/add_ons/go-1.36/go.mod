@@ -2,7 +2,7 @@
 // cert-manager.
 module github.com/cert-manager/cert-manager/add-ons
 
-go 1.26.6
+go 1.27.0
 
 require (
 	github.com/cert-manager/cert-manager v1.21.3

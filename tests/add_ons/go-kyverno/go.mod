@@ -2,7 +2,7 @@
 // ../go-1.36, so that Go compiles the libraries once.
 module add-ons
 
-go 1.26.6
+go 1.27.0
 
 require (
 	github.com/spf13/pflag v1.0.10 // indirect

@@ -13,7 +13,7 @@
         <dependency>
           <groupId>io.fabric8</groupId>
           <artifactId>kubernetes-client</artifactId>
-          <version>7.9.0</version>
+          <version>8.0.0</version>
         </dependency>
         <dependency>
           <groupId>org.apache.commons</groupId>
@@ -38,7 +38,7 @@
         <dependency>
           <groupId>io.etcd</groupId>
           <artifactId>jetcd-core</artifactId>
-          <version>0.8.5</version>
+          <version>0.8.7</version>
         </dependency>
       </dependencies>
     </profile>

@@ -13,9 +13,11 @@ pub fn kontiki() -> Command {
         return Command::new(program);
     }
 
-    // This one is in `deps/` or `examples/` beside it.
+    // Cargo keeps tests and examples somewhere below the directory of the program.
     let own = env::current_exe().unwrap();
-    Command::new(own.parent().unwrap().with_file_name("kontiki"))
+    let mut candidates = own.ancestors().map(|dir| dir.join("kontiki"));
+    let program = candidates.find(|file| file.is_file());
+    Command::new(program.unwrap_or_else(|| panic!("no directory above {own:?} has the program")))
 }
 
 /// Where pinned programs are. `KONTIKI_TOOLS` names a directory that comes first, to try another

@@ -10,7 +10,7 @@ use crate::setup;
 /// Each is a class, and a profile in `pom.xml`.
 const PROGRAMS: [&str; 3] = ["Fabric8", "Official", "Jetcd"];
 const COPY_LIBRARIES: &str =
-    "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies";
+    "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies";
 
 /// Returns the variable that names the folder with a class path for each program.
 pub fn build() -> Result<(&'static str, PathBuf), Failure> {

@@ -7,7 +7,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::process::{Failure, cache, create_dir, entries, registry_source, run, step, write};
+use crate::process::{Failure, cache, create_dir, registry_source, run, step, write};
+use crate::programs::built;
 use crate::{pinned, setup};
 
 const ETCD_CLIENT_VERSION: &str = "0.21.1";
@@ -19,7 +20,7 @@ const ETCD_CLIENT_PROGRAMS: [(&str, &str); 2] = [
 ];
 
 /// Clients of etcd over gRPC and over the JSON gateway, and the one of Kubernetes.
-const PYTHON_CLIENTS: [&str; 3] = ["aetcd==1.0.0", "etcd3gw==2.7.0", "kubernetes==37.0.3"];
+const PYTHON_CLIENTS: [&str; 3] = ["aetcd==1.0.0", "etcd3gw==2.8.0", "kubernetes==37.0.3"];
 const PYTHON: &str = "KONTIKI_PYTHON";
 
 const PATRONI: [&str; 2] = [
@@ -58,14 +59,11 @@ pub fn etcd_client() -> Result<Vec<(&'static str, PathBuf)>, Failure> {
     for (name, _) in ETCD_CLIENT_PROGRAMS {
         build.args(["--test", name]);
     }
-    run(&mut build)?;
+    let tests = built(&mut build)?;
 
     create_dir(&programs)?;
-    for (name, _) in ETCD_CLIENT_PROGRAMS {
-        copy(
-            &built(&target.join("debug/deps"), name)?,
-            &programs.join(name),
-        )?;
+    for test in tests.iter().filter(|program| program.is_test) {
+        copy(&test.path, &programs.join(&test.name))?;
     }
     std::fs::remove_dir_all(&target)
         .map_err(|error| Failure::new(format!("cannot remove {target:?}: {error}")))
@@ -95,18 +93,6 @@ fn unpack_crate(name: &str, version: &str, scratch: &Path, source: &Path) -> Res
         .arg("--recursive")
         .arg(package)
         .arg(source))
-}
-
-/// Finds the test program, whose file name ends in a hash.
-fn built(dir: &Path, name: &str) -> Result<PathBuf, Failure> {
-    let prefix = format!("{name}-");
-    entries(dir)?
-        .into_iter()
-        .find(|path| {
-            let file = path.file_name().unwrap_or_default().to_string_lossy();
-            path.extension().is_none() && file.starts_with(&prefix)
-        })
-        .ok_or_else(|| Failure::new(format!("cargo left no program {name} in {}", dir.display())))
 }
 
 /// Installs the clients unless they exist; returns the variable for the tests.

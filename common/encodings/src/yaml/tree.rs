@@ -187,12 +187,12 @@ impl<'text> Builder<'text> {
         let before = self.size;
         let anchor = event.anchor_id();
         let (content, height) = match event {
-            Event::Alias(anchor) => return self.alias(anchor, depth).map(Some),
-            Event::Scalar(text, style, _, tag) => {
-                (self.scalar(text.into_owned(), style, tag.as_deref())?, 0)
-            }
-            Event::SequenceStart(..) => self.list(depth + 1)?,
-            Event::MappingStart(..) => self.map(depth + 1)?,
+            Event::Alias { anchor_id, .. } => return self.alias(anchor_id, depth).map(Some),
+            Event::Scalar {
+                value, style, tag, ..
+            } => (self.scalar(value.into_owned(), style, tag.as_deref())?, 0),
+            Event::SequenceStart { .. } => self.list(depth + 1)?,
+            Event::MappingStart { .. } => self.map(depth + 1)?,
             _ => return Ok(None),
         };
 
@@ -221,7 +221,7 @@ impl<'text> Builder<'text> {
             self.line = span.start.line();
             if !matches!(
                 event,
-                Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd
+                Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. }
             ) {
                 return Ok(Some(event));
             }
@@ -259,7 +259,7 @@ impl<'text> Builder<'text> {
             tag.suffix_in_namespace("tag:yaml.org,2002:")
                 .unwrap_or_default()
         });
-        let scalar = Scalar::resolve(text, style == ScalarStyle::Plain, tag.as_deref());
+        let scalar = Scalar::resolve(text, is_plain(style), tag.as_deref());
         scalar.map(Content::Scalar).map_err(|why| self.error(why))
     }
 
@@ -278,7 +278,11 @@ impl<'text> Builder<'text> {
         let mut entries = Vec::new();
         loop {
             // A quoted `<<` is an ordinary key.
-            let is_merge = matches!(self.events.peek(), Some(Ok((Event::Scalar(key, ScalarStyle::Plain, ..), _))) if key == "<<");
+            let is_merge = matches!(
+                self.events.peek(),
+                Some(Ok((Event::Scalar { value, style, .. }, _)))
+                    if value == "<<" && is_plain(*style)
+            );
             let Some(key) = self.next_node(depth)? else {
                 break;
             };
@@ -335,6 +339,10 @@ impl<'text> Builder<'text> {
     fn error(&self, message: impl std::fmt::Display) -> Error {
         Error::new(self.line, message)
     }
+}
+
+fn is_plain(style: ScalarStyle) -> bool {
+    matches!(style, ScalarStyle::Plain { .. })
 }
 
 fn key_text(key: &Node) -> Result<String, Error> {

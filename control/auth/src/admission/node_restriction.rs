@@ -161,7 +161,7 @@ fn foreign_object(node: &str, kind: &Kind, old: &Value, operation: Operation) ->
         (Some(Restricted::ResourceSlice), _) => FOREIGN_SLICE.to_owned(),
         _ => format!(
             "node \"{node}\" is not allowed to modify {} \"{}\"",
-            &kind.singular,
+            kind.singular,
             typed::metadata(old).name()
         ),
     }

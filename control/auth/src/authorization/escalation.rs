@@ -392,7 +392,7 @@ mod tests {
             },
             kind: kind(GROUP, resource),
             subresource: "",
-            namespace: Some("team").filter(|_| !resource.starts_with("cluster")),
+            namespace: (!resource.starts_with("cluster")).then_some("team"),
             name: "new",
             user: &user,
             old,

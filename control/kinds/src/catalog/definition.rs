@@ -107,7 +107,7 @@ impl Kind {
             self.group, self.version, self.kind, self.resource, self.namespaced
         );
         for subresource in &self.subresources {
-            writeln!(text, " {} {:?}", &subresource.name, subresource.verbs)
+            writeln!(text, " {} {:?}", subresource.name, subresource.verbs)
                 .expect("a String takes all");
         }
         text.extend(self.strategy.custom().map(CustomResource::identity));

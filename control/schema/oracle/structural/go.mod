@@ -1,6 +1,6 @@
 module kontiki/oracle/structural
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/google/cel-go v0.29.2

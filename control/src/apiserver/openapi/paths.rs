@@ -127,7 +127,7 @@ pub(super) fn add(
                 .find(|action| verb == action.verb().name())
         });
         paths.insert(
-            format!("{item}/{}", &subresource.name),
+            format!("{item}/{}", subresource.name),
             path_item(actions, &body, &parameters),
         );
     }

@@ -74,7 +74,7 @@ fn every_kind_has_a_schema_with_descriptions() {
         };
         let schemas = document["components"]["schemas"].as_object().unwrap();
         let schema = schemas.values().find(has_kind);
-        let schema = schema.unwrap_or_else(|| panic!("{} has no schema", &kind.kind));
+        let schema = schema.unwrap_or_else(|| panic!("{} has no schema", kind.kind));
         assert!(schema["description"].as_str().unwrap().contains(' '));
     }
     let document = parsed(&documents, "api/v1");

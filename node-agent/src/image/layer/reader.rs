@@ -256,8 +256,9 @@ impl<R: Read> Reader<R> {
         let mut map = Vec::new();
         let mut part = block[SPARSE_MAP].to_vec();
         loop {
-            for field in part
-                .chunks_exact(24)
+            let (pairs, _) = part.as_chunks::<24>();
+            for field in pairs
+                .iter()
                 .take_while(|pair| pair[0] != 0)
                 .flat_map(|pair| pair.chunks(12))
             {

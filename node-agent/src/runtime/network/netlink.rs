@@ -19,7 +19,7 @@ use std::time::Duration;
 use kontiki_rules::network::Family;
 use netlink_packet_core::{Emitable, Nla};
 use netlink_packet_route::address::{
-    AddressAttribute, AddressHeader, AddressHeaderFlags, CacheInfo,
+    AddressAttribute, AddressCacheInfo, AddressHeader, AddressHeaderFlags,
 };
 use netlink_packet_route::link::LinkAttribute::{self, Address, Controller, IfName, Mtu, NetNsFd};
 use netlink_packet_route::link::{
@@ -103,25 +103,31 @@ impl Netlink {
         let namespace = NetNsFd(peer_namespace.as_raw_fd());
         peer.attributes = vec![IfName(peer_name.to_owned()), Mtu(mtu), namespace];
 
-        let veth = info(InfoKind::Veth, Some(InfoData::Veth(InfoVeth::Peer(peer))));
+        let data = InfoData::Veth(vec![InfoVeth::Peer(peer)]);
+        let veth = info(InfoKind::Veth, Some(data));
         self.create_link(name, &[Controller(bridge), Mtu(mtu), veth])
     }
 
     fn create_link(&mut self, name: &str, attributes: &[LinkAttribute]) -> io::Result<()> {
-        let mut request = request(libc::RTM_NEWLINK, CREATE, &link(0), attributes);
-        request.emit(&IfName(name.to_owned()));
+        let mut request = request(libc::RTM_NEWLINK, CREATE, &link(0), attributes)?;
+        request.emit(&[IfName(name.to_owned())])?;
         self.exchange(request)
     }
 
     fn set_link(&mut self, index: u32, attribute: LinkAttribute) -> io::Result<()> {
-        self.exchange(request(libc::RTM_NEWLINK, 0, &link(index), &[attribute]))
+        self.exchange(request(libc::RTM_NEWLINK, 0, &link(index), &[attribute])?)
     }
 
     fn set_state(&mut self, index: u32, is_up: bool) -> io::Result<()> {
         let mut header = link(index);
         header.flags.set(LinkFlags::Up, is_up);
         header.change_mask = LinkFlags::Up;
-        self.exchange(request::<LinkAttribute>(libc::RTM_NEWLINK, 0, &header, &[]))
+        self.exchange(request::<LinkAttribute>(
+            libc::RTM_NEWLINK,
+            0,
+            &header,
+            &[],
+        )?)
     }
 
     pub fn set_up(&mut self, index: u32) -> io::Result<()> {
@@ -142,18 +148,17 @@ impl Netlink {
         let mut header = link(port);
         header.interface_family = netlink_packet_route::AddressFamily::Bridge;
 
-        let mut request = request::<LinkAttribute>(libc::RTM_SETLINK, 0, &header, &[]);
-        request.nested(libc::IFLA_PROTINFO | NESTED, |port| {
+        let settings = LinkAttribute::ProtoInfoBridge(vec![
             // Lets it send packets back to where they came from. Otherwise, the module
             // `br_netfilter` drops what a pod sends to itself through a Service.
-            port.emit(&InfoBridgePort::HairpinMode(true));
+            InfoBridgePort::HairpinMode(true),
             // Pods cannot look for their neighbours, and reach them only through the node with its
             // rules.
-            port.emit(&InfoBridgePort::MulticastFlood(false));
-            port.emit(&InfoBridgePort::BroadcastFlood(false));
-            port.emit(&InfoBridgePort::Isolated(is_isolated));
-        });
-        self.exchange(request)
+            InfoBridgePort::MulticastFlood(false),
+            InfoBridgePort::BroadcastFlood(false),
+            InfoBridgePort::Isolated(is_isolated),
+        ]);
+        self.exchange(request(libc::RTM_SETLINK, 0, &header, &[settings])?)
     }
 
     pub(crate) fn set_mac(&mut self, index: u32, mac: [u8; 6]) -> io::Result<()> {
@@ -161,7 +166,7 @@ impl Netlink {
     }
 
     pub fn delete_link(&mut self, index: u32) -> io::Result<()> {
-        let request = request::<LinkAttribute>(libc::RTM_DELLINK, 0, &link(index), &[]);
+        let request = request::<LinkAttribute>(libc::RTM_DELLINK, 0, &link(index), &[])?;
         self.exchange(request)
     }
 
@@ -171,7 +176,7 @@ impl Netlink {
         address: IpAddr,
         prefix_length: u8,
     ) -> io::Result<()> {
-        self.exchange(address_request(SET_ADDRESS, index, address, prefix_length))
+        self.exchange(address_request(SET_ADDRESS, index, address, prefix_length)?)
     }
 
     /// Adds an IPv4 address without a network, or renews its lifetime.
@@ -181,17 +186,17 @@ impl Netlink {
         address: IpAddr,
         lifetime: Duration,
     ) -> io::Result<()> {
-        let mut times = CacheInfo::default();
+        let mut times = AddressCacheInfo::default();
         times.ifa_valid = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
         times.ifa_preferred = times.ifa_valid;
 
-        let mut request = address_request(SET_ADDRESS, index, address, IPV4_BITS);
-        request.emit(&AddressAttribute::CacheInfo(times));
+        let mut request = address_request(SET_ADDRESS, index, address, IPV4_BITS)?;
+        request.emit(&[AddressAttribute::CacheInfo(times)])?;
         self.exchange(request)
     }
 
     pub(crate) fn delete_host_address(&mut self, index: u32, address: IpAddr) -> io::Result<()> {
-        let request = address_request((libc::RTM_DELADDR, 0), index, address, IPV4_BITS);
+        let request = address_request((libc::RTM_DELADDR, 0), index, address, IPV4_BITS)?;
         self.exchange(request)
     }
 
@@ -216,34 +221,36 @@ fn address_request(
     index: u32,
     address: IpAddr,
     prefix_length: u8,
-) -> Encoder {
-    let mut header = AddressHeader {
-        family: family(address).into(),
-        prefix_len: prefix_length,
-        index,
-        ..AddressHeader::default()
-    };
+) -> io::Result<Encoder> {
+    let mut header = AddressHeader::default();
+    header.family = family(address).into();
+    header.prefix_len = prefix_length;
+    header.index = index;
     // Duplicate address detection would block an IPv6 address for a second.
     if address.is_ipv6() {
-        header.flags = AddressHeaderFlags::Nodad;
+        header.flags = AddressHeaderFlags::NoDad;
     }
 
     let ends = [AddressAttribute::Local, AddressAttribute::Address].map(|end| end(address));
     request(kind, flags, &header, &ends)
 }
 
-fn request<A: Nla>(kind: u16, flags: i32, header: &dyn Emitable, attributes: &[A]) -> Encoder {
+fn request<A: Nla>(
+    kind: u16,
+    flags: i32,
+    header: &dyn Emitable,
+    attributes: &[A],
+) -> io::Result<Encoder> {
     let mut request = Encoder::new(kind, flags);
-    request.emit(header);
-    request.emit(&attributes);
-    request
+    request.emit(header)?;
+    request.emit(&attributes)?;
+    Ok(request)
 }
 
 fn link(index: u32) -> LinkHeader {
-    LinkHeader {
-        index,
-        ..LinkHeader::default()
-    }
+    let mut header = LinkHeader::default();
+    header.index = index;
+    header
 }
 
 fn info(kind: InfoKind, data: Option<InfoData>) -> LinkAttribute {
@@ -371,10 +378,8 @@ impl Encoder {
         Self { bytes }
     }
 
-    fn emit(&mut self, part: &dyn Emitable) {
-        let start = self.bytes.len();
-        self.bytes.resize(start + part.buffer_len(), 0);
-        part.emit(&mut self.bytes[start..]);
+    fn emit(&mut self, part: &dyn Emitable) -> io::Result<()> {
+        part.emit(&mut self.bytes).map_err(io::Error::other)
     }
 
     pub(crate) fn raw(&mut self, bytes: &[u8]) {
@@ -460,11 +465,11 @@ mod tests {
 
     #[test]
     fn a_link_is_read_despite_attributes_of_another_kernel() {
-        let mut message = request(0, 0, &link(7), &[Controller(3)]);
+        let mut message = request(0, 0, &link(7), &[Controller(3)]).unwrap();
         for kind in [libc::IFLA_MAP, libc::IFLA_AF_SPEC, libc::IFLA_LINKINFO, 999] {
             message.attribute(kind, &[1]);
         }
-        message.emit(&IfName("eth0".to_owned()));
+        message.emit(&[IfName("eth0".to_owned())]).unwrap();
 
         let link = Link::parse(&message.finish(0)[16..]).unwrap();
         assert_eq!((link.index, &*link.name, link.bridge), (7, "eth0", Some(3)));

@@ -108,10 +108,7 @@ pub(super) async fn open(
     let permit = gateway.streams.clone().acquire_owned().await;
     let permit = permit.map_err(|error| Status::unavailable(error.to_string()))?;
     let mut client = gateway.client();
-    client
-        .ready()
-        .await
-        .map_err(|error| Status::unknown(error.to_string()))?;
+    let Ok(()) = client.ready().await;
 
     let (broken, failure) = oneshot::channel();
     let path = call.path.clone();

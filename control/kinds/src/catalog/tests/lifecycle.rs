@@ -70,7 +70,7 @@ fn an_update_without_changes_writes_nothing() {
                 updated(kind, &old, old.clone(), target),
                 Update::Unchanged,
                 "{} {target:?}",
-                &kind.kind
+                kind.kind
             );
         }
     }
@@ -88,7 +88,7 @@ fn reapplying_a_manifest_writes_nothing() {
             updated(kind, &old, object(&manifest), Target::Main),
             Update::Unchanged,
             "{}",
-            &kind.kind
+            kind.kind
         );
     }
 }
@@ -102,11 +102,11 @@ fn a_status_update_keeps_the_generation() {
         let Update::Write(written) = updated(kind, &old, new, Target::Status) else {
             panic!("{}", &kind.kind)
         };
-        assert_eq!(written["status"]["phase"], "Strange", "{}", &kind.kind);
+        assert_eq!(written["status"]["phase"], "Strange", "{}", kind.kind);
         assert_eq!(
             written["metadata"]["generation"], old["metadata"]["generation"],
             "{}",
-            &kind.kind
+            kind.kind
         );
     }
 }

@@ -211,7 +211,7 @@ fn panics(kind: &Arc<Kind>) -> Vec<String> {
             }
             let run = || exercise(kind, &sent, &stored);
             if std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).is_err() {
-                panicked.push(format!("{} with {junk} at {pointer}", &kind.kind));
+                panicked.push(format!("{} with {junk} at {pointer}", kind.kind));
             }
         }
     }
@@ -225,7 +225,7 @@ fn kinds_are_unique_and_always_list_the_same_selectable_fields() {
             other.api_version() == kind.api_version()
                 && (other.resource == kind.resource || other.kind == kind.kind)
         };
-        assert_eq!(kinds().iter().filter(same).count(), 1, "{}", &kind.kind);
+        assert_eq!(kinds().iter().filter(same).count(), 1, "{}", kind.kind);
         // Only versions of the same resource share their objects.
         let apart = |other: &Arc<Kind>| {
             other.storage_prefix != kind.storage_prefix || other.resource == kind.resource
@@ -248,7 +248,7 @@ fn kinds_are_unique_and_always_list_the_same_selectable_fields() {
             names(&Value::Null),
             names(&complete_object(kind)),
             "{}",
-            &kind.kind
+            kind.kind
         );
     }
 }

@@ -26,7 +26,7 @@ fn survives<T: DeserializeOwned + Serialize>(kind: &Kind, manifest: &str) {
     let made = stored(kind, manifest);
     let typed: T = serde_json::from_value(made.clone()).expect("an object of the schema's types");
     let again = serde_json::to_value(typed).expect("typed objects can be written as JSON");
-    assert_eq!(again, made, "{}", &kind.kind);
+    assert_eq!(again, made, "{}", kind.kind);
 }
 
 const CONTAINER: &str = "{name: a, image: b, ports: [{containerPort: 80}], resources: {limits: {cpu: 1}},

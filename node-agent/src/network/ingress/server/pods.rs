@@ -5,6 +5,10 @@
 //! closed the connection or has become unreachable: a machine that loses power closes nothing.
 
 #![allow(clippy::disallowed_methods)]
+#![allow(
+    clippy::result_large_err,
+    reason = "an error returns the request for another attempt"
+)]
 
 use std::collections::HashMap;
 use std::error::Error as _;

@@ -4,12 +4,11 @@ use std::io;
 use std::net::IpAddr;
 
 use kontiki_rules::network::{Family, Network};
-use netlink_packet_core::{Emitable, Nla, Parseable as _};
+use netlink_packet_core::{EmitWriter, Emitable, Nla};
 use netlink_packet_route::AddressFamily;
-use netlink_packet_route::address::{AddressHeader, AddressMessageBuffer};
+use netlink_packet_route::address::AddressHeader;
 use netlink_packet_route::link::{
     InfoBridge, InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkHeader,
-    LinkMessageBuffer,
 };
 use netlink_packet_route::neighbour::NeighbourAttribute::{self, LinkLayerAddress, Vni};
 use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourHeader, NeighbourState};
@@ -17,7 +16,7 @@ use netlink_packet_route::route::RouteAttribute::{
     Destination, Gateway, Oif, PrefSource, Priority,
 };
 use netlink_packet_route::route::{
-    RouteFlags, RouteHeader, RouteMessage, RouteMessageBuffer, RouteProtocol, RouteScope, RouteType,
+    RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
 
 use super::{
@@ -26,6 +25,13 @@ use super::{
 
 /// Marks the agent's routes. Below 255, and unknown to `/etc/iproute2/rt_protos`.
 pub(crate) const PROTOCOL: u8 = 107;
+
+/// The size of a `struct ifinfomsg`.
+const LINK_HEADER_BYTES: usize = 16;
+/// The size of a `struct ifaddrmsg`.
+const ADDRESS_HEADER_BYTES: usize = 8;
+/// The size of a `struct rtmsg`.
+const ROUTE_HEADER_BYTES: usize = 12;
 
 /// An address of the machine.
 #[derive(Debug, Clone, Copy)]
@@ -89,10 +95,9 @@ pub(crate) struct Tunnel {
 impl Netlink {
     /// All IPv4 addresses of the machine.
     pub(crate) fn addresses(&mut self) -> io::Result<Vec<OwnAddress>> {
-        let ipv4 = AddressHeader {
-            family: AddressFamily::Inet,
-            ..AddressHeader::default()
-        };
+        let mut ipv4 = AddressHeader::default();
+        ipv4.family = AddressFamily::Inet;
+
         self.collect(libc::RTM_GETADDR, &ipv4, |message| {
             let (header, rest) = split_address(message)?;
             let address = ip(find(rest, &[libc::IFA_LOCAL])?)?;
@@ -110,10 +115,9 @@ impl Netlink {
 
     /// The interface of the preferred IPv4 default route.
     pub(crate) fn default_interface(&mut self) -> io::Result<Option<u32>> {
-        let ipv4 = RouteHeader {
-            address_family: AddressFamily::Inet,
-            ..RouteHeader::default()
-        };
+        let mut ipv4 = RouteHeader::default();
+        ipv4.address_family = AddressFamily::Inet;
+
         let defaults = self.collect(libc::RTM_GETROUTE, &ipv4, |message| {
             let (header, rest) = split_route(message)?;
             let value = |kind| find(rest, &[kind]).and_then(number);
@@ -220,7 +224,7 @@ impl Netlink {
                 attributes.extend(end.map(|end| Gateway(end.into())));
                 // No address of the interface shares a network with the other end.
                 let is_on_link = end.is_some_and(|end| end.is_ipv4());
-                message.header.flags.set(RouteFlags::Onlink, is_on_link);
+                message.header.flags.set(RouteFlags::OnLink, is_on_link);
             }
         }
         self.change_route(libc::RTM_NEWROUTE, CREATE_OR_REPLACE, &message)
@@ -232,7 +236,7 @@ impl Netlink {
     }
 
     fn change_route(&mut self, kind: u16, flags: i32, route: &RouteMessage) -> io::Result<()> {
-        self.exchange(request(kind, flags, &route.header, &route.attributes))
+        self.exchange(request(kind, flags, &route.header, &route.attributes)?)
     }
 
     /// Creates an interface that wraps packets. Fails with `EEXIST` if the machine has one with
@@ -270,7 +274,7 @@ impl Netlink {
         };
         let mac = self.link_attribute(interface, libc::IFLA_ADDRESS)?;
         let data = self.link_data(interface)?;
-        let local = find(&data, &[InfoVxlan::Local([0; 4].into()).kind()]);
+        let local = find(&data, &[InfoVxlan::Local([0; 4].into()).kind_bare()]);
 
         Ok(mac.is_some_and(|mac| mac == own.mac)
             && has(&data, &InfoVxlan::Id(own.vni))
@@ -310,7 +314,7 @@ impl Netlink {
         let header = neighbour(family(address).into(), interface);
         let address = NeighbourAttribute::Destination(address.into());
         let entry = [address, LinkLayerAddress(mac.into())];
-        let request = request(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, &header, &entry);
+        let request = request(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, &header, &entry)?;
         self.exchange(request)
     }
 
@@ -324,7 +328,7 @@ impl Netlink {
         let header = neighbour(AddressFamily::Bridge, interface);
         let machine = NeighbourAttribute::Destination(machine.into());
         let entry = [LinkLayerAddress(other.mac.into()), machine, Vni(other.vni)];
-        let request = request(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, &header, &entry);
+        let request = request(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, &header, &entry)?;
         self.exchange(request)
     }
 
@@ -336,7 +340,7 @@ impl Netlink {
     ) -> io::Result<()> {
         let mut delete = |family, key: NeighbourAttribute| {
             let header = neighbour(family, interface);
-            self.exchange(request(libc::RTM_DELNEIGH, 0, &header, &[key]))
+            self.exchange(request(libc::RTM_DELNEIGH, 0, &header, &[key])?)
         };
         let end = NeighbourAttribute::Destination(end.into());
 
@@ -352,7 +356,7 @@ impl Netlink {
         pick: impl Fn(&[u8]) -> Option<T>,
     ) -> io::Result<Vec<T>> {
         let mut request = dump(kind);
-        request.emit(header);
+        request.emit(header)?;
 
         let mut found = Vec::new();
         self.list(request, |message| found.extend(pick(message)))?;
@@ -387,37 +391,36 @@ fn unicast(family_of: IpAddr, prefix_length: u8, protocol: RouteProtocol) -> Rou
 }
 
 fn neighbour(family: AddressFamily, interface: u32) -> NeighbourHeader {
-    let mut flags = NeighbourFlags::empty();
-    flags.set(NeighbourFlags::Own, family == AddressFamily::Bridge);
-    NeighbourHeader {
-        family,
-        ifindex: interface,
-        state: NeighbourState::Permanent,
-        flags,
-        kind: RouteType::Unspec,
-    }
+    let mut header = NeighbourHeader::default();
+    header.family = family;
+    header.ifindex = interface;
+    header.state = NeighbourState::Permanent;
+    header
+        .flags
+        .set(NeighbourFlags::Own, family == AddressFamily::Bridge);
+    header
 }
 
 /// The header of a message, and its attributes.
 pub(crate) fn split_link(message: &[u8]) -> Option<(LinkHeader, &[u8])> {
-    let buffer = LinkMessageBuffer::new_checked(message).ok()?;
-    Some((LinkHeader::parse(&buffer).ok()?, buffer.payload()))
+    let (header, attributes) = message.split_at_checked(LINK_HEADER_BYTES)?;
+    Some((LinkHeader::parse(header).ok()?, attributes))
 }
 
 pub(crate) fn split_address(message: &[u8]) -> Option<(AddressHeader, &[u8])> {
-    let buffer = AddressMessageBuffer::new_checked(message).ok()?;
-    Some((AddressHeader::parse(&buffer).ok()?, buffer.payload()))
+    let (header, attributes) = message.split_at_checked(ADDRESS_HEADER_BYTES)?;
+    Some((AddressHeader::parse(header).ok()?, attributes))
 }
 
 pub(crate) fn split_route(message: &[u8]) -> Option<(RouteHeader, &[u8])> {
-    let buffer = RouteMessageBuffer::new_checked(message).ok()?;
-    Some((RouteHeader::parse(&buffer).ok()?, buffer.payload()))
+    let (header, attributes) = message.split_at_checked(ROUTE_HEADER_BYTES)?;
+    Some((RouteHeader::parse(header).ok()?, attributes))
 }
 
 fn has(attributes: &[u8], wanted: &impl Nla) -> bool {
-    let mut value = vec![0; wanted.value_len()];
-    wanted.emit_value(&mut value);
-    find(attributes, &[wanted.kind()]) == Some(&value[..])
+    let mut value = Vec::new();
+    wanted.emit_value(&mut EmitWriter::new(&mut value)).is_ok()
+        && find(attributes, &[wanted.kind_bare()]) == Some(&value[..])
 }
 
 pub(crate) fn ip(bytes: &[u8]) -> Option<IpAddr> {
