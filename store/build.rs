@@ -76,6 +76,10 @@ const DEFINES: &[&str] = &[
     "ROCKSDB_RANGESYNC_PRESENT",
 ];
 
+/// From this release of GCC on, RocksDB needs symbols that the libstdc++ of RHEL 9 lacks, and that
+/// `condition_variable.cc` does not supply.
+const STATIC_LIBSTDCXX_GCC_MIN: u32 = 13;
+
 /// The compiler's `-O` for the files of [`COLD`], and for the others.
 #[derive(Clone, Copy)]
 struct Levels {
@@ -134,6 +138,7 @@ fn link_condition_variable() {
     println!("cargo::rerun-if-changed={SOURCE}");
     cc::Build::new()
         .cpp(true)
+        .std("c++23")
         .file(SOURCE)
         .cargo_metadata(false)
         .compile("condition_variable");
@@ -156,7 +161,8 @@ fn link_checksums(sources: &Path, level: &str) {
 }
 
 fn link_library(sources: &Path, levels: Levels) -> io::Result<()> {
-    let home = home(sources, levels);
+    let gcc = gcc_release();
+    let home = home(sources, levels, gcc);
     let library = home.join(LIBRARY);
     if !library.is_file() {
         let scratch = Path::new(&from_cargo("OUT_DIR")).join("scratch");
@@ -171,7 +177,34 @@ fn link_library(sources: &Path, levels: Levels) -> io::Result<()> {
     // The linker meets this crate before those that call RocksDB, so it cannot know yet which
     // objects it needs.
     println!("cargo::rustc-link-lib=static:+whole-archive,-bundle=rocksdb");
+
+    if gcc.is_some_and(|release| release >= STATIC_LIBSTDCXX_GCC_MIN) && has_static_libstdcxx() {
+        println!("cargo::rustc-link-lib=static:-bundle=stdc++");
+    }
     Ok(())
+}
+
+/// The major version of the C++ compiler, if it is GCC.
+fn gcc_release() -> Option<u32> {
+    ask_gcc("-dumpversion")?.split('.').next()?.parse().ok()
+}
+
+/// Fedora has the library in a package of its own. GCC repeats the bare name if it finds none.
+fn has_static_libstdcxx() -> bool {
+    ask_gcc("-print-file-name=libstdc++.a").is_some_and(|file| Path::new(&file).is_absolute())
+}
+
+fn ask_gcc(option: &str) -> Option<String> {
+    let compiler = cc::Build::new()
+        .cpp(true)
+        .cargo_metadata(false)
+        .get_compiler();
+    if !compiler.is_like_gnu() {
+        return None;
+    }
+
+    let answer = compiler.to_command().arg(option).output().ok()?;
+    Some(String::from_utf8(answer.stdout).ok()?.trim().to_owned())
 }
 
 fn from_cargo(variable: &str) -> String {
@@ -180,7 +213,7 @@ fn from_cargo(variable: &str) -> String {
 
 /// The library's directory. It lies in the user's cache if possible, where all clones and target
 /// directories share it.
-fn home(sources: &Path, levels: Levels) -> PathBuf {
+fn home(sources: &Path, levels: Levels, gcc: Option<u32>) -> PathBuf {
     let package = sources.file_name().unwrap_or_default().to_string_lossy();
     let target = from_cargo("TARGET");
     let suffix = if target == from_cargo("HOST") {
@@ -188,6 +221,8 @@ fn home(sources: &Path, levels: Levels) -> PathBuf {
     } else {
         format!("-{target}")
     };
+    // The objects of a newer GCC do not link with the libstdc++ of an older one.
+    let compiler = gcc.map_or_else(String::new, |release| format!("-gcc{release}"));
 
     let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let cache = cache.or_else(|| Some(env::home_dir()?.join(".cache")));
@@ -195,7 +230,12 @@ fn home(sources: &Path, levels: Levels) -> PathBuf {
     let is_versioned = package != "librocksdb-sys";
     let cache = if is_versioned { cache } else { None };
     cache
-        .map(|cache| cache.join(format!("kontiki/rocksdb/{package}-{}{suffix}", levels.name)))
+        .map(|cache| {
+            cache.join(format!(
+                "kontiki/rocksdb/{package}-{}{compiler}{suffix}",
+                levels.name
+            ))
+        })
         .filter(|home| fs::create_dir_all(home).is_ok())
         .unwrap_or_else(|| from_cargo("OUT_DIR").into())
 }

@@ -1,5 +1,6 @@
 // GCC 12 gave this function a new symbol version, GLIBCXX_3.4.30, and RocksDB needs nothing else that
 // the libstdc++ of RHEL 9 lacks. A static libstdc++ would not help: Debian 12's needs glibc 2.36.
+// With a later GCC, RocksDB needs more, and build.rs links that compiler's libstdc++ statically.
 
 #include <condition_variable>
 
