@@ -233,7 +233,7 @@ fn at(query: &impl Query, limit: i64) -> Result<At, ApiError> {
             Err(forbidden_match(why))
         }
         (Some(version), Some(VersionMatch::Exact)) => Ok(At::Exact(version)),
-        (Some(0), _) => Ok(At::Any),
+        (Some(0), known) if known.is_some() || matching.is_empty() => Ok(At::Any),
         // Upstream's legacy rule: with a limit and no match, the version is exact.
         (Some(version), None) if matching.is_empty() && limit > 0 => Ok(At::Exact(version)),
         (Some(version), None) if matching.is_empty() => Ok(At::NotOlderThan(version)),
@@ -401,6 +401,11 @@ mod tests {
             Ok(At::Exact(7))
         );
         assert_eq!(at("resourceVersion=0&resourceVersionMatch=Exact"), Err(422));
+        assert_eq!(at("resourceVersion=0&resourceVersionMatch=Any"), Err(422));
+        assert_eq!(
+            at("resourceVersion=0&resourceVersionMatch=NotOlderThan"),
+            Ok(At::Any)
+        );
         assert_eq!(at("resourceVersionMatch=Exact"), Err(422));
         assert_eq!(at("resourceVersion=x"), Err(400));
         assert_eq!(at("fieldSelector=spec.nonsense%3Dx"), Err(400));
