@@ -19,6 +19,8 @@ fn named_checks(cluster: &Cluster, client: &Client) {
         "/healthz",
         "/livez/etcd",
         "/readyz/poststarthook/rbac/bootstrap-roles",
+        // Only `/readyz` has this check.
+        "/%72eadyz/shutdown",
     ] {
         assert_eq!(client.get(path), (200, "ok".to_owned()), "{path}");
     }

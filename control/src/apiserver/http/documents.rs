@@ -56,7 +56,9 @@ impl Documents {
         let plain = |value| Ok(respond::json(StatusCode::OK, &value));
         let catalog = self.api.catalog();
         match found {
-            Route::Health => Ok(self.monitoring.health(call).await),
+            Route::Health { endpoint, check } => {
+                Ok(self.monitoring.health(call, endpoint, check).await)
+            }
             Route::Metrics => Ok(self.monitoring.metrics().await),
             Route::HealthMetrics => Ok(self.monitoring.health_metrics().await),
             Route::Status => Ok(self.monitoring.status()),

@@ -186,7 +186,10 @@ async fn handle(
     let counted = permit.request();
     let is_http2 = request.version() == Version::HTTP_2;
     let is_read = request.method().is_safe();
-    let is_probe = matches!(route::route(request.uri().path()), route::Route::Health);
+    let is_probe = matches!(
+        route::route(request.uri().path()),
+        route::Route::Health { .. }
+    );
     let client = hyper::upgrade::on(&mut request);
 
     let mut response = if is_probe || permit.may_work() {

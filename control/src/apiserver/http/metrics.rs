@@ -150,7 +150,7 @@ impl<'a> Labels<'a> {
             VerbLabel::Other
         };
         let subresource = match route {
-            Route::Health => "/healthz",
+            Route::Health { .. } => "/healthz",
             Route::Metrics => "/metrics",
             Route::HealthMetrics => "/metrics/slis",
             Route::Status => "/statusz",

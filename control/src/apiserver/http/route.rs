@@ -21,7 +21,11 @@ pub(crate) struct ResourcePath {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     /// `/healthz`, `/livez`, `/readyz` and their subpaths.
-    Health,
+    Health {
+        endpoint: String,
+        /// Empty for all checks.
+        check: String,
+    },
     Metrics,
     /// `/metrics/slis`.
     HealthMetrics,
@@ -73,7 +77,10 @@ pub(crate) fn route(path: &str) -> Route {
     let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
     match parts.as_slice() {
         [] => Route::Root,
-        ["healthz" | "livez" | "readyz", ..] => Route::Health,
+        [endpoint @ ("healthz" | "livez" | "readyz"), check @ ..] => Route::Health {
+            endpoint: (*endpoint).to_owned(),
+            check: check.join("/"),
+        },
         ["metrics"] => Route::Metrics,
         ["metrics", "slis"] => Route::HealthMetrics,
         ["statusz"] => Route::Status,

@@ -126,9 +126,7 @@ fn find_check(endpoint: &str, name: &str) -> Option<Check> {
 }
 
 impl Monitoring {
-    pub(crate) async fn health(&self, call: &Call) -> Response<Body> {
-        let path = call.uri.path().trim_matches('/');
-        let (endpoint, check) = path.split_once('/').unwrap_or((path, ""));
+    pub(crate) async fn health(&self, call: &Call, endpoint: &str, check: &str) -> Response<Body> {
         let (code, text) = if check.is_empty() {
             let values = |name: &str| {
                 call.query
