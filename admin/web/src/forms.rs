@@ -110,7 +110,10 @@ pub(super) async fn submit_editor(State(app): State<Arc<App>>, uri: Uri, body: B
 }
 
 pub(super) async fn preview_undo(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    let mut request = from_query::<HistoryQuery>(&uri).undo_request();
+    let mut request = match from_query::<HistoryQuery>(&uri).undo_request() {
+        Ok(request) => request,
+        Err(refusal) => return respond(&app, &refusal),
+    };
     request.basis = None;
 
     let recovery = match request.point {
@@ -128,7 +131,11 @@ pub(super) async fn preview_undo(State(app): State<Arc<App>>, uri: Uri) -> Respo
 }
 
 pub(super) async fn confirm_undo(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    let request = from_query::<HistoryQuery>(&uri).undo_request();
+    let request = match from_query::<HistoryQuery>(&uri).undo_request() {
+        Ok(request) => request,
+        Err(refusal) => return respond(&app, &refusal),
+    };
+
     match api::post(&app.client, UNDO_PATH, &request).await {
         Ok(_) if request.basis.is_some() => {
             Redirect::to(&history::link(&request.subject)).into_response()

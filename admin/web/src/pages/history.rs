@@ -56,12 +56,25 @@ impl HistoryQuery {
         }
     }
 
-    pub(crate) fn undo_request(&self) -> UndoRequest {
-        UndoRequest {
-            subject: self.subject(),
-            point: self.before.parse().map(Point::Before).unwrap_or_default(),
-            basis: self.basis.parse().ok(),
-        }
+    /// A damaged link is refused, because without `before` it would undo another change.
+    pub(crate) fn undo_request(&self) -> Result<UndoRequest, Page> {
+        let subject = self.subject();
+        let version = |name: &str, text: &str| {
+            let version = (!text.is_empty()).then(|| text.parse()).transpose();
+            version.map_err(|_| Failure {
+                code: Some(StatusCode::BAD_REQUEST.as_u16()),
+                message: format!("the parameter {name} must be a resource version, not {text:?}"),
+            })
+        };
+        let refuse = |why| Page::refusal("Cannot undo", &why, &link(&subject));
+
+        let before = version("before", &self.before).map_err(refuse)?;
+        let basis = version("basis", &self.basis).map_err(refuse)?;
+        Ok(UndoRequest {
+            subject,
+            point: before.map(Point::Before).unwrap_or_default(),
+            basis,
+        })
     }
 }
 
@@ -310,4 +323,23 @@ pub(crate) fn incomplete_page(
         &format!("Left to restore: {remaining}"),
         &content,
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parameters::from_form;
+
+    #[test]
+    fn a_damaged_version_undoes_nothing() {
+        let point = |query: &str| {
+            let request = from_form::<HistoryQuery>(query.as_bytes()).undo_request();
+            request.ok().map(|request| request.point)
+        };
+
+        assert_eq!(point("before=&basis=9"), Some(Point::Previous));
+        assert_eq!(point("before=7"), Some(Point::Before(7)));
+        assert_eq!(point("before=7x"), None);
+        assert_eq!(point("before=7&basis=x"), None);
+    }
 }
