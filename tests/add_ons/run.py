@@ -20,6 +20,7 @@ sys.path += [str(Path(__file__).resolve().parent.parent / name) for name in ["ha
 import build
 import machine
 import separate
+import tally
 from add_ons import Argo, CloudNativePg, Prometheus, Replacements
 from cert_manager import CertManager
 from cilium import Cilium
@@ -111,6 +112,8 @@ def run(program: Path, cache: Path, setup: Setup, wanted: list[str]) -> int:
         cluster.change_leader()
         working = [add_on for add_on in working if passes(add_on.work, cluster, "after")]
         print_errors()
+        tally.add(len(working), "add-ons work")
+        tally.add(len(add_ons) - len(working), "fail")
         return len(add_ons) - len(working)
 
 

@@ -18,6 +18,7 @@ import cel
 import policies
 import reviews
 import server
+import tally
 
 PARTS = {part.__name__: part for part in [reviews, answers, policies, cel]}
 ABSENT = "(absent)"
@@ -95,6 +96,9 @@ def report(part, theirs, ours):
     for pattern in known:
         print(f"{f'{uses[pattern]} cases' if uses[pattern] else 'no longer differs'}: {pattern.pattern}")
     print(f"{part}: {verdicts['agree']} cases agree, {verdicts['known']} differ as listed, {verdicts['differ']} differ")
+    tally.add(verdicts["agree"], "cases agree")
+    tally.add(verdicts["known"], "differ as listed")
+    tally.add(verdicts["differ"], "differ")
 
     is_excess = verdicts["known"] > KNOWN_SHARE_MAX * verdicts.total()
     if is_excess:

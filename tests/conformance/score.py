@@ -3,6 +3,8 @@
 import json
 from pathlib import Path
 
+import tally
+
 # Of the specs beyond conformance.
 PASSED_SHARE_MIN = 0.98
 
@@ -38,5 +40,7 @@ def judge(report: Path, exceptions: set[str], is_whole: bool) -> bool:
     passed = len(specs) - len(failed)
     counted = selected - sum(state == "skipped" and name in exceptions for name, (state, _) in failed.items())
     print(f"{passed} of {counted} specs pass")
+    tally.add(passed, "specs pass")
+    tally.add(counted - passed, "fail")
     is_enough = not is_whole or passed >= PASSED_SHARE_MIN * counted
     return selected > 0 and len(specs) >= selected and failed.keys() <= exceptions and is_enough

@@ -15,6 +15,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 import images
+import tally
 from harness import TIMEOUT_S, Dev, kubectl, print_logs, shell, succeeds, wait_for
 from isolation import dead_end
 
@@ -48,6 +49,8 @@ def main(kontiki):
         lines = difflib.unified_diff(expected[name], found[name], "containerd", "kontiki", lineterm="")
         print(f"\n{name}: {descriptions[name]}", *lines, sep="\n")
     print(f"{len(descriptions) - len(different)} images are the same, {len(different)} differ")
+    tally.add(len(descriptions) - len(different), "images agree")
+    tally.add(len(different), "differ")
     sys.exit(bool(different))
 
 

@@ -12,11 +12,13 @@ import tempfile
 from collections import Counter, defaultdict
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 import allowed
 import excuses
 import recording
 import sides
 import stories
+import tally
 
 # A story that differs is played this many times more on Kubernetes.
 REPEATS = 4
@@ -91,6 +93,12 @@ def compare(options):
     outcomes = on_both([stories.story(options.seed + at) for at in range(options.count)], options)
     look_for_races(differing(outcomes), options)
     report(outcomes)
+
+    verdicts = Counter(outcome.verdict for outcome in outcomes)
+    tally.add(verdicts[AGREE], "stories agree")
+    tally.add(len(outcomes) - verdicts[AGREE] - verdicts[DIFFER], "are excused")
+    tally.add(verdicts[DIFFER], "differ")
+
     excesses = frequent_excuses([outcome.verdict for outcome in outcomes])
     for excess in excesses:
         print(f"too many stories are excused: {excess}")

@@ -10,7 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 import names
+import tally
 
 INVENTORY = Path(__file__).resolve().with_name("inventory.txt")
 ROOT = INVENTORY.parents[2]
@@ -35,6 +37,7 @@ def main() -> None:
 
     counts = Counter(entry.verdict for entry in entries)
     print(f"{len(entries)} names:", ", ".join(f"{counts[verdict]} {verdict}" for verdict in VERDICTS))
+    tally.add(len(entries), "names")
 
 
 def parse(text: str) -> Iterator[Entry]:

@@ -14,6 +14,7 @@ import exceptions
 import failures
 import outcome
 import packages
+import tally
 import upstream
 from outcome import Outcome, Verdict
 
@@ -132,6 +133,10 @@ def judge(tests: list[Test], is_whole: bool) -> bool:
     ran = len(tests) - counts[Verdict.PARTIAL] - counts[Verdict.NOT_RUN]
     passed = sum(test.result.verdict == Verdict.PASSED and not test.is_difference() for test in tests)
     print(f"{passed} of {ran} pass. Not counted: {counts[Verdict.PARTIAL]} partial, {counts[Verdict.NOT_RUN]} not run.")
+    tally.add(passed, "tests pass")
+    tally.add(ran - passed, "fail")
+    tally.add(counts[Verdict.PARTIAL], "pass in part")
+    tally.add(counts[Verdict.NOT_RUN], "do not run")
 
     if is_whole and (ran < RUN_MIN or passed < PASSED_SHARE_MIN * ran):
         print(f"At least {RUN_MIN} must run, and {PASSED_SHARE_MIN:.0%} of those must pass.")

@@ -20,6 +20,7 @@ import move_out
 import next_release
 import refusals
 import shop
+import tally
 from harness import print_logs
 from machines import Site
 
@@ -86,6 +87,7 @@ def run(site, program, stages):
         start = time.monotonic()
         STAGES[name](site)
         print(f"{name}: passed in {time.monotonic() - start:.0f} s", flush=True)
+        tally.add(1, "stages pass")
 
 
 if __name__ == "__main__":

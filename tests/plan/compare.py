@@ -22,6 +22,7 @@ import manifests
 from namespace import WORKLOADS, Namespace
 
 sys.path.append(str(Path(__file__).parent.parent / "harness"))
+import tally
 from harness import development_cluster
 
 TOOLS = {
@@ -204,6 +205,8 @@ def run_all(arguments: argparse.Namespace, home: Path, proxy: str) -> int:
         covered = Counter(fact for facts in pool.map(attempt, seeds) for fact in facts)
     agreeing = covered.pop("agree", 0)
     print(f"{agreeing} of {arguments.count} cases agree:", ", ".join(f"{n} {fact}" for fact, n in covered.most_common()))
+    tally.add(agreeing, "plans agree")
+    tally.add(arguments.count - agreeing, "differ")
     return int(agreeing != arguments.count)
 
 

@@ -18,6 +18,7 @@ import generate
 import machine
 import observe
 import scenarios
+import tally
 from deliberate import Difference, excuse
 from isolation import isolated
 
@@ -96,6 +97,10 @@ def report(cases, theirs, ours):
         print(f"{kind}: kubelet {expected!r}, kontiki {found!r} ({len(pods)} times, first {pods[0]})")
     different = {pod for pods in differences.values() for pod in pods}
     print(f"{len(cases) - len(different)} pods agree and {len(different)} differ, in {compared} observations")
+    tally.add(len(cases) - len(different), "pods agree")
+    tally.add(len(different), "pods differ")
+    tally.add(compared, "observations")
+    tally.add(excused.total(), "of them excused")
 
     for name, count in sorted(excused.items()):
         print(f"excused {count} times: {name}")

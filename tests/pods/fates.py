@@ -8,6 +8,7 @@ from pathlib import Path
 
 import machine
 import scenarios
+import tally
 from generate import NODE
 from harness import comes_true, kubectl, wait_for
 from observe import SETTLE_TIMEOUT_S, create, listed
@@ -40,6 +41,8 @@ def report(stories, theirs, ours):
 
     steps = sum(map(len, stories.values()))
     print(f"{len(stories) - different} scenarios agree and {different} differ, in {steps} steps")
+    tally.add(len(stories) - different, "scenarios agree")
+    tally.add(different, "scenarios differ")
     return bool(different)
 
 

@@ -14,6 +14,7 @@ from urllib.request import urlopen
 sys.path += [str(Path(__file__).resolve().parent.parent / name) for name in ["harness", "conformance"]]
 import debian
 import machine
+import tally
 from generate import IMAGE, NODE
 from harness import comes_true, kubectl, succeeds, wait_for
 from isolation import isolated
@@ -76,6 +77,7 @@ def run_inside(scratch, program, archive):
         try:
             check()
             print(f"passed {check.__name__}", flush=True)
+            tally.add(1, "programs work")
         except (AssertionError, OSError, subprocess.SubprocessError) as error:
             failed += 1
             print(f"FAILED {check.__name__}: {error}", flush=True)

@@ -47,6 +47,7 @@ mod simulate;
 mod suite;
 mod suite_options;
 mod systemd;
+mod tally;
 mod test;
 mod tiers;
 mod upgrade;

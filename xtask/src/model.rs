@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use crate::process::{Failure, create_dir, output, step, target_dir, workspace};
+use crate::tally;
 
 const MODEL: &str = "store/model/round_trip.pml";
 
@@ -165,6 +166,7 @@ pub fn check() -> Result<(), Failure> {
             return Err(Failure::new(format!("spin does not find {bug}:\n{report}")));
         }
         step(&format!("spin finds {bug}"));
+        tally::add(1, "planted faults are found")?;
     }
 
     for bounds in SAFE {
@@ -181,6 +183,7 @@ pub fn check() -> Result<(), Failure> {
             "{bounds:?} is safe: {}",
             states.unwrap_or_default().trim()
         ));
+        tally::add(1, "configurations are safe")?;
     }
     Ok(())
 }

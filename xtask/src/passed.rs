@@ -32,9 +32,10 @@ pub const PROGRAM: &[&str] = &[
     NO_RESULTS,
 ];
 /// The whole tree, with the manual, which some tests read.
-pub const TREE: &[&str] = &[".", NO_RESULTS];
-/// `release-check` writes this file, and recording a result must not make it stale.
+pub const TREE: &[&str] = &[".", NO_RESULTS, NO_RESULTS_PAGE];
+/// `release-check` writes these files, and recording a result must not make it stale.
 const NO_RESULTS: &str = ":!tests/results.txt";
+const NO_RESULTS_PAGE: &str = ":!docs/reference/test-results.md";
 
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x100_0000_01b3;

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use crate::process::{Failure, cargo, output, read, step, target_dir, write};
 use crate::release::{self, LATEST};
-use crate::setup;
+use crate::{setup, tally};
 
 const LIBRARIES: [&str; 4] = [
     "--locked",
@@ -43,8 +43,16 @@ pub fn check() -> Result<(), Failure> {
 
     step("checking this tree's libraries");
     let messages = output(cargo("check").args(LIBRARIES))?;
-    let libraries = own_artifacts(&messages, ".rmeta");
+    let libraries = probe::Libraries {
+        named: own_artifacts(&messages, ".rmeta"),
+        dependencies: artifacts(messages.lines())
+            .filter_map(|file| Some(Path::new(file).parent()?.to_owned()))
+            .collect(),
+    };
     let missing = probe::missing(&items, &libraries, &target.join("public-items"))?;
+
+    tally::add(items.len() - missing.len(), "items exist")?;
+    tally::add(missing.len(), "are gone")?;
 
     let summary = format!("{} public items of release {}", items.len(), LATEST.number);
     if missing.is_empty() {
@@ -101,11 +109,16 @@ fn record(list: &Path, target: &Path) -> Result<(), Failure> {
 
 /// The files with this ending that cargo's JSON names for the workspace's packages.
 fn own_artifacts(messages: &str, ending: &str) -> Vec<PathBuf> {
-    messages
+    let own = messages
         .lines()
-        .filter(|line| line.contains(r#""package_id":"path+"#))
-        .filter_map(|line| line.split_once(r#""filenames":[""#)?.1.split('"').next())
+        .filter(|line| line.contains(r#""package_id":"path+"#));
+    artifacts(own)
         .filter(|file| file.ends_with(ending))
         .map(PathBuf::from)
         .collect()
+}
+
+/// The first file of each of cargo's messages.
+fn artifacts<'a>(messages: impl Iterator<Item = &'a str>) -> impl Iterator<Item = &'a str> {
+    messages.filter_map(|line| line.split_once(r#""filenames":[""#)?.1.split('"').next())
 }

@@ -1,10 +1,12 @@
 //! `cargo xtask release-check` runs every suite that a release needs, and prints one table.
 //!
 //! That takes many hours. So a failure does not end the run, and the [`results`] are kept in the
-//! repository. From them, [`decide`] says which suites run, in which order and with which seed, and
-//! what a run has shown. Repeating the command never turns a failure into a pass.
+//! repository, and on a [`page`] of the manual. From them, [`decide`] says which suites run, in
+//! which order and with which seed, and what a run has shown. Repeating the command never turns a
+//! failure into a pass.
 
 mod decide;
+mod page;
 mod results;
 mod summary;
 
@@ -16,10 +18,12 @@ use self::decide::Next;
 use self::results::{Results, Row, Verdict};
 use self::summary::Line;
 use crate::passed::{TREE, hash_sources};
-use crate::process::{Failure, output, own_program, run, step, workspace};
+use crate::process::{
+    Failure, cache, create_dir, output, own_program, read, run, step, workspace, write,
+};
 use crate::suite::{self, Length, Release, SUITES, Suite};
 use crate::suite_options::fresh_seed;
-use crate::{dist, setup};
+use crate::{dist, setup, tally};
 
 /// `cargo xtask release-check [--list | NAME…]`
 pub fn command(arguments: &[String]) -> Result<(), Failure> {
@@ -87,6 +91,7 @@ fn resume(suite: &Suite, xtask: &Path, file: &Path) -> Result<Option<String>, Fa
         seed,
         minutes: None,
         inputs,
+        counts: String::new(),
     };
     let program = match prepare(suite) {
         Ok(program) => program,
@@ -97,7 +102,7 @@ fn resume(suite: &Suite, xtask: &Path, file: &Path) -> Result<Option<String>, Fa
             if decide::records_obstacle(last) {
                 row.verdict = Verdict::CannotRun(reason.clone());
                 row.seed = None;
-                Results::record(file, row)?;
+                Results::record(file, row, page::update)?;
             }
             return Ok(Some(reason));
         }
@@ -106,17 +111,45 @@ fn resume(suite: &Suite, xtask: &Path, file: &Path) -> Result<Option<String>, Fa
     let arguments = arguments(suite, program.as_deref(), seed);
     step(&format!("cargo xtask {}", arguments.join(" ")));
     let start = Instant::now();
-    // A skipped test must not be recorded as a pass.
-    let outcome = run(Command::new(xtask).args(arguments).env("CI", "true"));
+    let outcome = run_and_count(Command::new(xtask).args(arguments), suite)?;
 
-    row.verdict = decide::verdict(last, inputs, outcome.is_ok());
+    row.verdict = decide::verdict(last, inputs, outcome.has_passed);
+    row.counts = outcome.counts;
     row.minutes = Some(start.elapsed().as_secs().div_ceil(60));
     // After an edit during the run, it is unknown which version has passed.
     if row.verdict == Verdict::Passed && inputs != hash_sources(&workspace(), suite.sources) {
         row.inputs = None;
     }
     step(&format!("suite {}: {}", suite.name, row.verdict.word()));
-    Results::record(file, row).map(|()| None)
+    Results::record(file, row, page::update).map(|()| None)
+}
+
+struct Outcome {
+    has_passed: bool,
+    counts: String,
+}
+
+fn run_and_count(command: &mut Command, suite: &Suite) -> Result<Outcome, Failure> {
+    // Simulated machines have their own `/tmp`, but see the cache.
+    create_dir(&cache())?;
+    let file = cache().join(format!("tally-{}", std::process::id()));
+    write(&file, "")?;
+
+    // With `CI`, a skipped test is not recorded as a pass.
+    let has_passed = run(command.env("CI", "true").env(tally::VARIABLE, &file)).is_ok();
+
+    let lines = read(&file);
+    let _ = std::fs::remove_file(&file);
+    let mut lines = lines?;
+    if let Length::Chosen { release, .. } = suite.length
+        && has_passed
+    {
+        lines += &format!("{release} minutes\n");
+    }
+    Ok(Outcome {
+        has_passed,
+        counts: tally::total(&lines)?,
+    })
 }
 
 /// Provides what the suite needs, and returns the release if the suite can test a given program.
@@ -215,9 +248,10 @@ mod tests {
             assert!(all().any(|suite| suite.name == row.suite), "{row:?}");
         }
 
-        let exclusion = format!(":!{}", results::FILE);
         for suite in all() {
-            assert!(suite.sources.contains(&&*exclusion), "{}", suite.name);
+            let excludes = |path: &str| suite.sources.contains(&&*format!(":!{path}"));
+            assert!(excludes(results::FILE), "{}", suite.name);
+            assert!(excludes(page::FILE) || excludes("docs"), "{}", suite.name);
         }
     }
 }

@@ -1,7 +1,9 @@
 //! The suites `simulate`, `simulate-controllers` and `simulate-volumes`. Each simulator is a part
 //! of its crate's unit tests.
 
-use crate::process::{Failure, cargo, run, step};
+use std::process::Command;
+
+use crate::process::{Failure, cargo, output, run, step};
 use crate::programs;
 use crate::suite_options::Options;
 
@@ -40,6 +42,20 @@ fn simulate(part: &str, name: &str, options: &Options) -> Result<(), Failure> {
     };
     step(&format!("building the {part} with optimisation"));
 
+    // A filter that matches no test would pass.
+    let listed = output(one_test(part, name).arg("--list"))?;
+    if !listed.contains(&format!("{name}: test")) {
+        return Err(Failure::new(format!("kontiki-{part} has no test {name}")));
+    }
+
+    run(one_test(part, name)
+        .arg("--nocapture")
+        .env("KONTIKI_SIMULATE", arguments)
+        .envs(options.seed_variable()))
+}
+
+/// Further arguments go to the test program.
+fn one_test(part: &str, name: &str) -> Command {
     // With `kontiki`, which has no library, the dependencies get the features of the program and
     // share its build.
     let mut test = cargo("test");
@@ -57,8 +73,6 @@ fn simulate(part: &str, name: &str, options: &Options) -> Result<(), Failure> {
         programs::OPTIMISED
     ));
 
-    run(test
-        .args(["--", "--exact", name, "--nocapture"])
-        .env("KONTIKI_SIMULATE", arguments)
-        .envs(options.seed_variable()))
+    test.args(["--", "--exact", name]);
+    test
 }

@@ -21,7 +21,7 @@ use crate::test::Selection;
 pub struct Suite {
     pub name: &'static str,
     /// What a pass shows, as a sentence in Markdown.
-    shows: &'static str,
+    pub shows: &'static str,
     /// What xtask cannot install.
     needs: &'static [Need],
     /// What xtask installs before the suite starts.

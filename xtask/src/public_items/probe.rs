@@ -1,6 +1,6 @@
 //! Compiles a crate that names one item on each line, and reads from the errors which are gone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -11,10 +11,18 @@ const AMBIGUITIES: [&str; 6] = ["E0034", "E0107", "E0282", "E0283", "E0284", "E0
 /// The last line. Its error shows that rustc has come as far as checking types.
 const SENTINEL: &str = "fn sentinel() { ().sentinel; }";
 
-/// The items that the `.rmeta` files in `libraries` lack, each with rustc's error.
+/// What the probe is compiled against.
+pub struct Libraries {
+    /// The `.rmeta` files of the crates that items name.
+    pub named: Vec<PathBuf>,
+    /// The directories of all crates that those depend on. Cargo gives each crate its own.
+    pub dependencies: BTreeSet<PathBuf>,
+}
+
+/// The items that the libraries lack, each with rustc's error.
 pub fn missing<'a>(
     items: &[&'a str],
-    libraries: &[PathBuf],
+    libraries: &Libraries,
     scratch: &Path,
 ) -> Result<BTreeMap<&'a str, String>, Failure> {
     create_dir(scratch)?;
@@ -71,7 +79,7 @@ fn raw(name: &str) -> String {
 }
 
 /// Returns the diagnostics.
-fn compile(code: &str, libraries: &[PathBuf], scratch: &Path) -> Result<String, Failure> {
+fn compile(code: &str, libraries: &Libraries, scratch: &Path) -> Result<String, Failure> {
     write(&scratch.join("probe.rs"), code)?;
 
     let mut rustc = Command::new("rustc");
@@ -83,14 +91,14 @@ fn compile(code: &str, libraries: &[PathBuf], scratch: &Path) -> Result<String, 
         "--error-format=short",
         "--cap-lints=allow",
     ]);
-    for library in libraries {
+    for library in &libraries.named {
         let file = library.to_string_lossy();
-        let (dir, name) = file.rsplit_once("/lib").unwrap_or_default();
+        let (_, name) = file.rsplit_once("/lib").unwrap_or_default();
         let name = name.split(['-', '.']).next().unwrap_or_default();
-        rustc.args([
-            format!("--extern={name}={file}"),
-            format!("-Ldependency={dir}"),
-        ]);
+        rustc.arg(format!("--extern={name}={file}"));
+    }
+    for dir in &libraries.dependencies {
+        rustc.arg(format!("-Ldependency={}", dir.display()));
     }
 
     // The exit status is ignored: compile errors are the result.

@@ -54,7 +54,11 @@ fn missing_in(dir: &Path, now: &str) -> Result<Vec<String>, Failure> {
         "a.rs --emit=metadata --extern=other=libother.rmeta",
     )?;
 
-    let missing = probe::missing(&items, &[dir.join("liba.rmeta")], dir)?;
+    let libraries = probe::Libraries {
+        named: vec![dir.join("liba.rmeta")],
+        dependencies: [dir.to_owned()].into(),
+    };
+    let missing = probe::missing(&items, &libraries, dir)?;
     Ok(missing.into_keys().map(str::to_owned).collect())
 }
 

@@ -10,7 +10,7 @@ pub const FILE: &str = "tests/results.txt";
 
 const HEAD: &str = "\
 # The latest result of each suite, as `cargo xtask release-check` has written it. README.md explains the columns.
-# suite               verdict     commit     seed      minutes  inputs            reason
+# suite               verdict     commit     seed      minutes  inputs            counts or reason
 ";
 /// What stands for a value that is unknown or does not apply.
 pub const NONE: &str = "-";
@@ -24,6 +24,8 @@ pub struct Row {
     pub minutes: Option<u64>,
     /// The hash of the suite's sources.
     pub inputs: Option<u64>,
+    /// The total of its [tally](crate::tally), which may be empty.
+    pub counts: String,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -44,8 +46,13 @@ impl Results {
         Self::parse(&read(file)?)
     }
 
-    /// Replaces the row of one suite. Checks that run side by side keep each other's rows.
-    pub fn record(file: &Path, row: Row) -> Result<(), Failure> {
+    /// Replaces the row of one suite. Checks that run side by side keep each other's rows, also in
+    /// what `publish` writes.
+    pub fn record(
+        file: &Path,
+        row: Row,
+        publish: impl FnOnce(&Self) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         let _lock = lock(file)?;
         let Self(mut rows) = Self::parse(&read(file)?)?;
 
@@ -54,7 +61,8 @@ impl Results {
         rows.sort_by(|one, other| one.suite.cmp(&other.suite));
 
         let lines: String = rows.iter().map(Row::line).collect();
-        write(file, &format!("{HEAD}{lines}"))
+        write(file, &format!("{HEAD}{lines}"))?;
+        publish(&Self(rows))
     }
 
     pub fn of(&self, suite: &str) -> Option<&Row> {
@@ -65,7 +73,7 @@ impl Results {
         &self.0
     }
 
-    fn parse(text: &str) -> Result<Self, Failure> {
+    pub(super) fn parse(text: &str) -> Result<Self, Failure> {
         let mut rows = Vec::new();
         for line in text.lines() {
             if !line.starts_with('#') && !line.trim().is_empty() {
@@ -91,15 +99,16 @@ impl Row {
 
     pub fn parse(line: &str) -> Option<Self> {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let [suite, verdict, commit, seed, minutes, inputs, reason @ ..] = &words[..] else {
+        let [suite, verdict, commit, seed, minutes, inputs, rest @ ..] = &words[..] else {
             return None;
         };
 
+        let mut counts = rest.join(" ");
         let verdict = match *verdict {
             "passed" => Verdict::Passed,
             "FAILED" => Verdict::Failed,
             "FLAKY" => Verdict::Flaky,
-            "cannot-run" => Verdict::CannotRun(reason.join(" ")),
+            "cannot-run" => Verdict::CannotRun(std::mem::take(&mut counts)),
             _ => return None,
         };
         let number = |word: &str, radix| match word {
@@ -113,22 +122,28 @@ impl Row {
             seed: number(seed, 10)?,
             minutes: number(minutes, 10)?,
             inputs: number(inputs, 16)?,
+            counts,
         })
     }
 
-    fn line(&self) -> String {
-        let reason = match &self.verdict {
+    /// The counts, or why there are none.
+    pub fn remark(&self) -> &str {
+        match &self.verdict {
             Verdict::CannotRun(reason) => reason,
-            Verdict::Passed | Verdict::Failed | Verdict::Flaky => "",
-        };
+            Verdict::Passed | Verdict::Failed | Verdict::Flaky => &self.counts,
+        }
+    }
+
+    fn line(&self) -> String {
         let line = format!(
-            "{:21} {:11} {:10} {:9} {:8} {:17} {reason}",
+            "{:21} {:11} {:10} {:9} {:8} {:17} {}",
             self.suite,
             self.verdict.word(),
             cell(self.commit.as_ref()),
             cell(self.seed),
             cell(self.minutes),
             cell(self.inputs.map(|hash| format!("{hash:016x}"))),
+            self.remark(),
         );
         format!("{}\n", line.trim_end())
     }
@@ -159,14 +174,14 @@ mod tests {
         write(&file, HEAD).unwrap();
         let rows = [
             "soak FAILED aaaaaaaa - 3 1f",
-            "flood FLAKY aaaaaaaa+ 7 60 1f",
+            "flood FLAKY aaaaaaaa+ 7 60 1f 12 tests pass, 1 fail",
             "defaults cannot-run - - - - defaults needs Go",
             "soak passed bbbbbbbb - 36 2e",
         ]
         .map(|line| Row::parse(line).unwrap());
 
         for row in &rows {
-            Results::record(&file, row.clone()).unwrap();
+            Results::record(&file, row.clone(), |_| Ok(())).unwrap();
         }
         let results = Results::read(&file).unwrap();
         std::fs::remove_file(&file).unwrap();

@@ -10,7 +10,7 @@ use super::Test;
 use crate::process::{Failure, is_ci};
 use crate::tiers::{Mark, Marks};
 use crate::verdict::Verdict;
-use crate::{passed, tiers};
+use crate::{passed, tally, tiers};
 
 const SLOWEST_SHOWN: usize = 10;
 /// Faster tests that pass are only counted.
@@ -59,6 +59,13 @@ pub struct Report {
     marks: BTreeMap<String, Marks>,
 }
 
+struct Summary {
+    text: String,
+    passed: usize,
+    failed: usize,
+    skipped: usize,
+}
+
 impl Report {
     /// An empty report that knows the marks of these tests.
     pub fn of(tests: &[Test]) -> Self {
@@ -98,17 +105,20 @@ impl Report {
 
     /// Prints the summary, and fails if a test has.
     pub fn close(self) -> Result<(), Failure> {
-        let (summary, failed) = self.summary(is_ci());
-        print!("{summary}");
-        if failed == 0 {
+        let summary = self.summary(is_ci());
+        print!("{}", summary.text);
+        tally::add(summary.passed, "tests pass")?;
+        tally::add(summary.failed, "fail")?;
+        tally::add(summary.skipped, "are skipped")?;
+
+        if summary.failed == 0 {
             Ok(())
         } else {
             Err(Failure::new("tests failed"))
         }
     }
 
-    /// The text, and the number of failures.
-    fn summary(mut self, is_ci: bool) -> (String, usize) {
+    fn summary(mut self, is_ci: bool) -> Summary {
         self.outcomes.sort_by_key(|outcome| Reverse(outcome.time));
         let mut text = "The slowest tests:\n".to_owned();
         for Outcome { title, time, .. } in self.outcomes.iter().take(SLOWEST_SHOWN) {
@@ -166,10 +176,12 @@ impl Report {
             failed.len(),
             skipped.len()
         );
-        (
-            text + &skipped.concat() + &failed.concat() + &counts,
-            failed.len(),
-        )
+        Summary {
+            text: text + &skipped.concat() + &failed.concat() + &counts,
+            passed,
+            failed: failed.len(),
+            skipped: skipped.len(),
+        }
     }
 }
 
@@ -186,7 +198,13 @@ mod tests {
         });
         let mut report = Report::default();
         report.extend(outcomes.into());
-        report.summary(is_ci).0.lines().last().unwrap().to_owned()
+        report
+            .summary(is_ci)
+            .text
+            .lines()
+            .last()
+            .unwrap()
+            .to_owned()
     }
 
     #[test]
@@ -197,7 +215,7 @@ mod tests {
                 .marks
                 .insert("a".to_owned(), Marks::parse(list).unwrap());
             report.run("a", || Ok(Verdict::Skipped(reason.to_owned())));
-            report.summary(true).1
+            report.summary(true).failed
         };
         let in_vm = "no SCTP; `cargo xtask suite vm-test` runs this test";
 

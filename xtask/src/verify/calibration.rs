@@ -114,7 +114,9 @@ pub fn command(options: &Options) -> Result<(), Failure> {
             bug.fixed.release,
             fixed.describe(bug),
         );
-        has_passed &= broken.first(bug).is_some();
+        let is_found = broken.first(bug).is_some();
+        crate::tally::add(usize::from(is_found), "bugs are found")?;
+        has_passed &= is_found;
         has_passed &= fixed.first(bug).is_none() && fixed.rounds >= ROUNDS_MIN;
     }
 

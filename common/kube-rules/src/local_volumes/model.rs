@@ -5,7 +5,7 @@
 //! of its effects, and a backup may fall there. After each step, the last write of every claim must
 //! be in use or reported, unless its owner has given it up.
 //!
-//! `cargo xtask simulate --volumes` sets `KONTIKI_SIMULATE` for longer runs.
+//! `cargo xtask suite simulate-volumes` sets `KONTIKI_SIMULATE` for longer runs.
 
 #![allow(clippy::disallowed_methods, reason = "a long run reads the clock")]
 

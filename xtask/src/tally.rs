@@ -1,0 +1,70 @@
+//! The counts of a suite, such as "490 stories agree", which `release-check` records.
+//!
+//! A suite is several processes in two languages, so each appends lines to a file that the check
+//! names in [`VARIABLE`]. `tests/harness/tally.py` does so for Python.
+
+use std::fs::OpenOptions;
+use std::io::Write as _;
+
+use crate::process::Failure;
+
+pub const VARIABLE: &str = "KONTIKI_TALLY";
+
+/// Does nothing outside `release-check`.
+pub fn add(number: usize, what: &str) -> Result<(), Failure> {
+    let Some(path) = std::env::var_os(VARIABLE) else {
+        return Ok(());
+    };
+
+    let file = OpenOptions::new().append(true).open(&path);
+    file.and_then(|mut file| writeln!(file, "{number} {what}"))
+        .map_err(|error| Failure::new(format!("cannot write {}: {error}", path.display())))
+}
+
+/// Adds up the lines that have the same words, in the order of their first appearance. Sums of
+/// zero are left out.
+pub fn total(lines: &str) -> Result<String, Failure> {
+    let mut counts: Vec<Count> = Vec::new();
+    for line in lines.lines() {
+        let count = Count::parse(line)
+            .ok_or_else(|| Failure::new(format!("a suite has reported {line:?} as a count")))?;
+        match counts.iter_mut().find(|other| other.what == count.what) {
+            Some(sum) => sum.number += count.number,
+            None => counts.push(count),
+        }
+    }
+
+    let shown: Vec<String> = counts
+        .iter()
+        .filter(|count| count.number > 0)
+        .map(|count| format!("{} {}", count.number, count.what))
+        .collect();
+    Ok(shown.join(", "))
+}
+
+struct Count<'a> {
+    number: u64,
+    what: &'a str,
+}
+
+impl<'a> Count<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
+        let (number, what) = line.split_once(' ')?;
+        let number = number.parse().ok()?;
+        Some(Self { number, what })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_counts_of_several_runs_add_up() {
+        let lines = "2 tests pass\n0 fail\n0 skip\n3 tests pass\n0 fail\n1 skip\n";
+
+        assert_eq!(total(lines).unwrap(), "5 tests pass, 1 skip");
+        assert_eq!(total("").unwrap(), "");
+        assert!(total("some tests").is_err());
+    }
+}
