@@ -12,7 +12,7 @@ use rcgen::BasicConstraints::{Constrained, Unconstrained};
 use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth as ForClients, ServerAuth as ForServers};
 use rcgen::{
     CertificateParams, CustomExtension, DnType, GeneralSubtree, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, NameConstraints, date_time_ymd,
+    KeyUsagePurpose, NameConstraints, SanType, date_time_ymd,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -43,6 +43,10 @@ impl Chain {
     }
 
     fn changed(place: usize, change: impl FnOnce(&mut CertificateParams)) -> Self {
+        Self::of(|params| change(&mut params[place]))
+    }
+
+    fn of(change: impl FnOnce(&mut [CertificateParams; 3])) -> Self {
         let names = [HOST, "*.pods.example", "192.0.2.1"].map(str::to_owned);
         let leaf = CertificateParams::new(names).unwrap();
         let mut authority = CertificateParams::default();
@@ -52,7 +56,7 @@ impl Chain {
         for (params, name) in params.iter_mut().zip(["leaf", "intermediate", "root"]) {
             params.distinguished_name.push(DnType::CommonName, name);
         }
-        change(&mut params[place]);
+        change(&mut params);
 
         let keys = [(); 3].map(|()| KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         let certificates = [LEAF, INTERMEDIATE, ROOT].map(|own| {
@@ -184,6 +188,24 @@ fn an_issuer_is_an_authority_for_the_names_below_it() {
             assert_refused(verify_changed(place, fault), reason);
         }
     }
+}
+
+#[test]
+fn a_mapped_address_is_read_but_does_not_evade_a_constraint() {
+    let verify = |excluded: Option<&str>| {
+        let chain = Chain::of(|params| {
+            let mapped = SanType::IpAddress("::ffff:198.51.100.1".parse().unwrap());
+            params[LEAF].subject_alt_names.push(mapped);
+            params[ROOT].name_constraints = excluded.map(|network| NameConstraints {
+                permitted_subtrees: Vec::new(),
+                excluded_subtrees: vec![GeneralSubtree::IpAddress(network.parse().unwrap())],
+            });
+        });
+        chain.verify(&chain.trusting(ROOT), Purpose::Server)
+    };
+
+    verify(None).unwrap();
+    assert_refused(verify(Some("198.51.100.0/24")), "name constraints");
 }
 
 #[test]

@@ -73,5 +73,6 @@ pub(super) fn mailbox(email: &str) -> Option<(&str, &str)> {
     let (local, domain) = email.split_once('@')?;
     let is_atom = |atom: &str| !atom.is_empty() && uri::consists_of(atom, "!#$%&'*+-/=?^_`{|}~");
 
-    (local.split('.').all(is_atom) && is_domain(domain)).then_some((local, domain))
+    let is_valid = local.split('.').all(is_atom) && is_domain(domain) && !domain.contains('@');
+    is_valid.then_some((local, domain))
 }

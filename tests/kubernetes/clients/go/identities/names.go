@@ -110,11 +110,10 @@ func (g *generator) alternativeNames(forms ...byte) []byte {
 	}))
 }
 
+// address is never IPv4 mapped into IPv6. Go refuses to parse such a certificate, as the manual says,
+// and so has no verdict on the rest of it.
 func (g *generator) address() []byte {
-	switch {
-	case g.unusual(4):
-		return netip.MustParseAddr("::ffff:127.0.0.1").AsSlice()
-	case g.chance(2):
+	if g.chance(2) {
 		return []byte{127, 0, 1}
 	}
 	return netip.MustParseAddr(pick(g, addresses...)).AsSlice()
