@@ -92,6 +92,8 @@ class Image:
         # ldd fails for a static program.
         listing = subprocess.run(["ldd", *programs], capture_output=True, text=True, check=False).stdout
         self.add_files(*{os.path.normpath(path) for path in re.findall(r"(/\S+) \(0x", listing)})
+        # Without its cache, the dynamic loader finds no library outside its default directories.
+        self.add_files(*Path("/etc").glob("ld.so.cache"))
 
     def add_files(self, *paths):
         for path in paths:

@@ -86,7 +86,7 @@ pub fn debian_13(name: &str, packages: &str) -> Result<PathBuf, Failure> {
 
 /// An image with the demonstration's programs as this machine has them, and their libraries.
 pub fn of_this_machine() -> Result<PathBuf, Failure> {
-    let mut files = BTreeSet::new();
+    let mut files = BTreeSet::from_iter(loader_cache().map(Path::to_owned));
     for name in PROGRAMS {
         let program = Path::new("/usr/bin").join(name);
         let libraries = output(Command::new("ldd").arg(&program))?;
@@ -113,6 +113,11 @@ pub fn of_this_machine() -> Result<PathBuf, Failure> {
     .arg(&archive);
     run(tar.args(files.iter().filter_map(|file| file.strip_prefix("/").ok())))?;
     Ok(archive)
+}
+
+/// Without it, the dynamic loader finds no library outside its default directories.
+pub fn loader_cache() -> Option<&'static Path> {
+    Some(Path::new("/etc/ld.so.cache")).filter(|file| file.is_file())
 }
 
 /// Runs debootstrap, with its output in a file that stays after a failure.

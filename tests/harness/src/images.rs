@@ -10,6 +10,9 @@ use serde_json::json;
 use crate::programs::busybox;
 use crate::{succeed, text};
 
+/// Without it, the dynamic loader finds no library outside its default directories.
+const LOADER_CACHE: &str = "/etc/ld.so.cache";
+
 /// Builds a root filesystem with busybox, as a tar file.
 pub fn busybox_image(dir: &Path) -> PathBuf {
     let root = dir.join("busybox");
@@ -64,14 +67,19 @@ pub fn image_of(dir: &Path, tags: &[&str], programs: &[(&str, PathBuf)]) -> Path
     pack(&dir)
 }
 
-/// The absolute paths of a program's shared libraries and dynamic loader; none if it is static.
+/// The absolute paths of a program's shared libraries, the dynamic loader and its cache; none if
+/// the program is static.
 pub fn libraries_of(program: &Path) -> Vec<String> {
     let listing = text(&Command::new("ldd").arg(program).output().unwrap().stdout);
-    listing
+    let paths = listing
         .split_whitespace()
-        .filter(|word| word.starts_with('/'))
-        .map(str::to_owned)
-        .collect()
+        .filter(|word| word.starts_with('/'));
+    let mut files: Vec<String> = paths.map(str::to_owned).collect();
+
+    if !files.is_empty() && Path::new(LOADER_CACHE).is_file() {
+        files.push(LOADER_CACHE.to_owned());
+    }
+    files
 }
 
 fn pack(dir: &Path) -> PathBuf {

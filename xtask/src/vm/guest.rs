@@ -10,6 +10,7 @@ use super::kernel::Kernel;
 use super::quietly;
 use crate::process::{Failure, output};
 use crate::programs::Program;
+use crate::rootfs::loader_cache;
 
 /// Size of the disk. The file is sparse.
 const DISK_SIZE: &str = "2G";
@@ -171,7 +172,8 @@ pub fn add_libraries(root: &Path, program: &Path, packages: &Path) -> Result<(),
         let installed = library.strip_prefix(packages).unwrap_or(&library);
         install(&library, &below(root, installed))?;
     }
-    Ok(())
+
+    loader_cache().map_or(Ok(()), |cache| install(cache, &below(root, cache)))
 }
 
 fn below(root: &Path, path: &Path) -> PathBuf {
