@@ -1,11 +1,17 @@
 //! Resolves `fieldRef` and `resourceFieldRef`, for environment variables and downward API volumes.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use k8s_openapi::api::core::v1::{Container, ObjectFieldSelector, Pod, ResourceFieldSelector};
+use regex::Regex;
 
 use super::quantity;
 use super::resources::Allocatable;
+
+/// Go's `unicode.IsPrint` beyond ASCII. Rust's `escape_debug` also escapes combining marks.
+static PRINTABLE: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"[\pL\pM\pN\pP\pS]").expect("invariant: the pattern is valid"));
 
 /// Values that are not in the pod object yet when its first container starts.
 #[derive(Debug, Clone, Default)]
@@ -95,8 +101,7 @@ fn escaped(character: char) -> String {
         '\x07'..='\r' => format!("\\{}", char::from(b"abtnvfr"[code as usize - 7])),
         ' '..='~' => character.into(),
         ..='\x7f' => format!("\\x{code:02x}"),
-        // Rust takes a combining mark for printable only after another character.
-        _ if format!("a{character}").escape_debug().count() == 2 => character.into(),
+        _ if PRINTABLE.is_match(character.encode_utf8(&mut [0; 4])) => character.into(),
         _ if code <= 0xffff => format!("\\u{code:04x}"),
         _ => format!("\\U{code:08x}"),
     }
