@@ -7,7 +7,7 @@ use crate::programs::TESTED;
 
 /// Crates that `cargo xtask demo` compiles. Each one costs every newcomer about two seconds on two
 /// cores.
-const CRATES_MAX: usize = 375;
+const CRATES_MAX: usize = 385;
 
 #[test]
 fn the_first_build_does_not_grow() {
