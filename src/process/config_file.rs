@@ -177,7 +177,7 @@ impl Reader<'_> {
         let mut words = Vec::new();
         for (key, entry) in entries::read(text, &is_wanted)? {
             match self.find(self.name, &key) {
-                Some(flag) if self.is_overridden(flag) => {}
+                Some(flag) if self.is_overridden(flag) || self.has_value_instead(&key) => {}
                 Some(flag) => words.extend(words_of(flag, &key, entry)?),
                 None if self.find("up", &key).is_some() => {
                     warn(format!("{key} has no effect on `kontiki {}`", self.name));
@@ -225,6 +225,14 @@ impl Reader<'_> {
             .and_then(std::env::var_os)
             .is_some_and(|value| !value.is_empty());
         is_in_environment || names(flag).any(|name| self.line.has(name))
+    }
+
+    /// Whether the key names a file, and the user has given its content, as with `token-file` and
+    /// `--token`. The command would otherwise prefer the file.
+    fn has_value_instead(&self, key: &str) -> bool {
+        key.strip_suffix("-file")
+            .and_then(|value| self.find(self.name, value))
+            .is_some_and(|flag| self.is_overridden(flag))
     }
 
     fn advice(&self, key: &str) -> String {
@@ -324,6 +332,21 @@ mod tests {
             ),
             "--bridge=b"
         );
+    }
+
+    #[test]
+    fn a_token_on_the_command_line_replaces_the_token_file() {
+        for command in COMMANDS {
+            let read = |line| {
+                read(
+                    &format!("{command} {line}"),
+                    Dialect::Own,
+                    "token-file: /old",
+                )
+            };
+            assert_eq!(read("--token new"), "", "{command}");
+            assert_eq!(read("--join https://a"), "--token-file=/old", "{command}");
+        }
     }
 
     #[test]
