@@ -44,7 +44,7 @@ pub(super) use init::start_init;
 pub(super) use join::{Joining, Report, Target, join};
 pub(super) use pod_mounts::PodMounts;
 use prepare::{Prepared, prepare};
-pub(super) use streams::Streams;
+pub(super) use streams::{Streams, terminal_peer};
 pub use user::{User, UserError, lookup_user};
 pub(super) use users::UserNamespace;
 

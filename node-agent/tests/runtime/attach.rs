@@ -2,7 +2,7 @@
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::exec::finish;
+use crate::exec::{finish, shell};
 use crate::support::{on_a_node, sandbox, wait_until};
 
 #[test]
@@ -89,6 +89,29 @@ fn a_terminal_is_shared_by_its_clients() {
         );
         assert_eq!(node.exit().await.1.code, 2);
         assert_eq!(node.log("a3").replace('\r', ""), "word\n17 101\nword\n");
+    });
+}
+
+/// systemd keeps its console open only while it writes a message.
+#[test]
+fn a_terminal_can_be_opened_again_after_all_have_closed_it() {
+    on_a_node(|node| async move {
+        node.create(sandbox("a9")).await;
+        let script = "exec </dev/null >/dev/null 2>&1; touch /dev/shm/closed; exec sleep 1000";
+        let mut plan = node.shell("a9", script);
+        plan.tty = true;
+        node.start("a9", plan).await;
+
+        // The shim starts the second command only after it has seen the terminal closed.
+        for script in [
+            "until [ -e /dev/shm/closed ]; do sleep 0.01; done",
+            "echo back >/dev/console",
+        ] {
+            let session = node.runtime.exec("a9", "c", shell(script)).await.unwrap();
+            let (exit, _, errors) = finish(session).await;
+            assert_eq!(exit.code, 0, "{script}: {errors}");
+        }
+        wait_until("the line", || node.log("a9").contains("back")).await;
     });
 }
 

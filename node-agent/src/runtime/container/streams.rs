@@ -94,12 +94,15 @@ fn open_terminal(terminals: &OwnedFd) -> io::Result<(OwnedFd, OwnedFd)> {
     let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
     let master = openat2(terminals, c"ptmx", flags, Mode::empty(), how)?;
     rustix::pty::unlockpt(&master)?;
-    let peer = rustix::pty::ioctl_tiocgptpeer(
-        &master,
-        OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC,
-    )?;
+    let peer = terminal_peer(&master)?;
     rustix::io::ioctl_fionbio(&master, true)?;
     Ok((master, peer))
+}
+
+/// Opens the end of a terminal that processes use.
+pub(in crate::runtime) fn terminal_peer(master: &OwnedFd) -> io::Result<OwnedFd> {
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+    Ok(rustix::pty::ioctl_tiocgptpeer(master, flags)?)
 }
 
 impl ProcessStreams {

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use super::log::{LineSplitter, LogFile, Stream};
 use super::warn;
 use crate::runtime::cgroup::CgroupDriver;
-use crate::runtime::container::{Launched, Streams};
+use crate::runtime::container::{Launched, Streams, terminal_peer};
 use crate::runtime::plan::{ContainerKey, Started};
 use crate::runtime::sys;
 
@@ -57,6 +57,9 @@ pub(super) struct Running {
     pub(super) terminals: OwnedFd,
     stop_signal: i32,
     has_terminal: bool,
+    /// Open so that the terminal survives while no process has it open. systemd opens its console
+    /// anew for each message.
+    _terminal_peer: Option<OwnedFd>,
     /// Open so that the container does not read an end of file. `None` without stdin, or after a
     /// client has taken it.
     stdin: Option<OwnedFd>,
@@ -87,6 +90,19 @@ impl Running {
             stdout,
             stderr,
         } = streams;
+
+        let has_terminal = stderr.is_none();
+        let terminal_peer = match has_terminal.then(|| terminal_peer(&stdout)).transpose() {
+            Ok(peer) => peer,
+            Err(error) => {
+                warn(format_args!(
+                    "{}: cannot hold its terminal open: {error}",
+                    key.name
+                ));
+                None
+            }
+        };
+
         Self {
             key,
             started,
@@ -96,7 +112,8 @@ impl Running {
             env,
             terminals,
             stop_signal,
-            has_terminal: stderr.is_none(),
+            has_terminal,
+            _terminal_peer: terminal_peer,
             stdin,
             stdout: Pipe::new(Some(stdout), Stream::Stdout),
             stderr: Pipe::new(stderr, Stream::Stderr),
