@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::fmt;
+use std::io::{self, BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -38,6 +39,27 @@ pub fn run(command: &mut Command) -> Result<(), Failure> {
     let status = command
         .status()
         .map_err(|error| Failure::new(format!("cannot run {line}: {error}")))?;
+    if status.success() {
+        Ok(())
+    } else {
+        Err(Failure::new(format!("{line}: {status}")))
+    }
+}
+
+/// Works like [`run`], and also gives each line of the standard output to `read`.
+pub fn run_and_read(command: &mut Command, mut read: impl FnMut(&str)) -> Result<(), Failure> {
+    let line = line(command);
+    let cannot_run = |error: io::Error| Failure::new(format!("cannot run {line}: {error}"));
+    let mut child = command.stdout(Stdio::piped()).spawn().map_err(cannot_run)?;
+
+    let stdout = child.stdout.take().expect("stdout is a pipe");
+    for bytes in BufReader::new(stdout).split(b'\n').map_while(Result::ok) {
+        let text = String::from_utf8_lossy(&bytes);
+        println!("{text}");
+        read(&text);
+    }
+
+    let status = child.wait().map_err(cannot_run)?;
     if status.success() {
         Ok(())
     } else {

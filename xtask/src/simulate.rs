@@ -4,12 +4,18 @@
 use std::process::Command;
 
 use crate::process::{Failure, cargo, output, run, step};
-use crate::programs;
 use crate::suite_options::Options;
+use crate::{programs, tally};
 
 const STORE_TEST: &str = "simulation::campaign::the_store_keeps_its_promises";
 const CONTROLLERS_TEST: &str = "stories::faults_do_not_change_how_a_story_ends";
 const VOLUMES_TEST: &str = "local_volumes::model::the_last_write_of_a_claim_is_in_use_or_reported";
+/// What follows the number of seeds in the summary of each.
+const SUMMARIES: [&str; 3] = [
+    " seeds passed:",
+    " stories, four times",
+    " stories are clean",
+];
 
 /// Also takes `--planted [BUG]`.
 pub fn store(options: &Options) -> Result<(), Failure> {
@@ -48,10 +54,23 @@ fn simulate(part: &str, name: &str, options: &Options) -> Result<(), Failure> {
         return Err(Failure::new(format!("kontiki-{part} has no test {name}")));
     }
 
-    run(one_test(part, name)
-        .arg("--nocapture")
+    let is_timed = arguments.starts_with("--minutes");
+    let mut test = one_test(part, name);
+    test.arg("--nocapture")
         .env("KONTIKI_SIMULATE", arguments)
-        .envs(options.seed_variable()))
+        .envs(options.seed_variable());
+
+    if is_timed {
+        tally::add_rounds(&mut test, "seeds", |line| seeds(line).unwrap_or(0))
+    } else {
+        run(&mut test)
+    }
+}
+
+/// Reads the number of seeds from a simulator's summary.
+fn seeds(line: &str) -> Option<usize> {
+    let (before, _) = SUMMARIES.iter().find_map(|words| line.split_once(words))?;
+    before.rsplit(' ').next()?.parse().ok()
 }
 
 /// Further arguments go to the test program.

@@ -5,8 +5,9 @@
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
+use std::process::Command;
 
-use crate::process::Failure;
+use crate::process::{Failure, run_and_read};
 
 pub const VARIABLE: &str = "KONTIKI_TALLY";
 
@@ -16,9 +17,29 @@ pub fn add(number: usize, what: &str) -> Result<(), Failure> {
         return Ok(());
     };
 
+    // One write keeps the line whole while another thread appends too.
+    let line = format!("{number} {what}\n");
     let file = OpenOptions::new().append(true).open(&path);
-    file.and_then(|mut file| writeln!(file, "{number} {what}"))
+    file.and_then(|mut file| file.write_all(line.as_bytes()))
         .map_err(|error| Failure::new(format!("cannot write {}: {error}", path.display())))
+}
+
+/// Runs a command that lasts for a given time, and adds the rounds that `count` finds in each line
+/// of its output. Minutes alone say little on a shared machine, and without a round, nothing.
+pub fn add_rounds(
+    command: &mut Command,
+    what: &str,
+    count: impl Fn(&str) -> usize,
+) -> Result<(), Failure> {
+    let mut rounds = 0;
+    let outcome = run_and_read(command, |line| rounds += count(line));
+    add(rounds, what)?;
+
+    outcome?;
+    if rounds == 0 {
+        return Err(Failure::new(format!("the run has reported no {what}")));
+    }
+    Ok(())
 }
 
 /// Adds up the lines that have the same words, in the order of their first appearance. Sums of
@@ -58,6 +79,18 @@ impl<'a> Count<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_timed_run_passes_only_with_a_round_and_a_good_status() {
+        let passes = |script| {
+            let count = |line: &str| usize::from(line == "round");
+            add_rounds(Command::new("sh").args(["-c", script]), "rounds", count).is_ok()
+        };
+
+        assert!(passes("echo start; echo round"));
+        assert!(!passes("echo start"));
+        assert!(!passes("echo round; false"));
+    }
 
     #[test]
     fn the_counts_of_several_runs_add_up() {

@@ -350,8 +350,9 @@ pub const SUITES: &[Suite] = &[
     },
     Suite {
         name: "drill-targets",
-        shows: "Through four faults of one machine, writes never pause for 3 s, and an \
-                application never fails for 5 s",
+        shows: "Through four faults of one machine, writes never pause for 3 s. An application never \
+                fails for 5 s, except [behind a slow \
+                link](../docs/reference/benchmarks.md#when-a-node-fails)",
         needs: &[Root],
         takes_program: true,
         takes_seed: true,
@@ -455,12 +456,12 @@ pub const SUITES: &[Suite] = &[
     Suite {
         name: "verify",
         shows: "[`kontiki bench verify`](../docs/design/verify.md) finds no anomaly under all \
-                faults, half of the time in the store and half in the API",
+                faults, in the store or in the API",
         needs: &[Root],
         installs: Some(setup::VERIFY),
         length: Chosen {
-            usual: 120,
-            release: 120,
+            usual: 60,
+            release: 60,
         },
         takes_program: true,
         takes_seed: true,
