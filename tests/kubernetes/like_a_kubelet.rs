@@ -246,6 +246,33 @@ fn tools_on_the_node_find_volumes_logs_and_metrics() {
 }
 
 #[test]
+fn a_container_has_its_disk_usage_although_its_pod_was_measured_before_it_started() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let node = start_node(&mut network, dir.path());
+    let first_container = || {
+        let summary = node.kubectl("get --raw /api/v1/nodes/node/proxy/stats/summary");
+        serde_json::from_str::<Value>(&summary).unwrap()["pods"][0]["containers"][0].take()
+    };
+
+    let init = container(
+        "init",
+        "until test -e /go; do sleep 1; done; exit",
+        json!({}),
+    );
+    let spec = json!({"initContainers": [init], "containers": [container("c", "true", json!({}))]});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec});
+    node.apply(&pod.to_string());
+    await_eq(|| first_container()["name"].to_string(), r#""init""#);
+
+    // The end of the container may also end this command.
+    node.kubectl("exec p --container=init -- touch /go || true");
+    await_eq(|| first_container()["name"].to_string(), r#""c""#);
+    let stats = first_container();
+    assert!(stats["rootfs"]["usedBytes"].is_u64(), "{stats}");
+}
+
+#[test]
 fn a_local_disk_is_formatted_only_while_it_is_blank() {
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();

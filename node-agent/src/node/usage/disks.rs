@@ -96,9 +96,9 @@ impl Disks {
             known.retain(|_, measured| measured.at.elapsed() < DISK_USAGE_AGE_MAX);
             for account in &accounts {
                 let uid = &account.total.id;
-                if let Some(pod) = find_pod(&pods, uid) {
-                    let entry = known.entry(uid.clone());
-                    entry.or_insert_with(|| Measured::of(pod, account, &files));
+                let is_known = known.get(uid).is_some_and(|it| it.covers(account));
+                if !is_known && let Some(pod) = find_pod(&pods, uid) {
+                    known.insert(uid.clone(), Measured::of(pod, account, &files));
                 }
             }
             known.clone()
@@ -129,6 +129,12 @@ impl Measured {
             logs: logs.collect(),
             used: disk_usage::add(files, pod, used),
         }
+    }
+
+    /// Whether no container has started since the pod was measured.
+    fn covers(&self, account: &PodAccount) -> bool {
+        let is_measured = |id: &String| self.used.containers.iter().any(|it| it.id == *id);
+        account.containers.iter().all(|it| is_measured(&it.id))
     }
 
     /// Adds `logs` and `rootfs` to the containers in a pod's `stats`.
