@@ -30,8 +30,11 @@ int main(void) {
     if (is_skipped(call)) continue;
 
     if (fork() == 0) {
+      // With all its flags, msgget would make a queue, which the next pod with hostIPC would find.
+      long second = call == SYS_msgget ? 0 : -1;
+
       alarm(5);
-      _exit(syscall(call, -1L, -1L, -1L, -1L, -1L, -1L) == -1 ? errno : 0);
+      _exit(syscall(call, -1L, second, -1L, -1L, -1L, -1L) == -1 ? errno : 0);
     }
 
     int status;

@@ -53,7 +53,7 @@ def case(name, random):
     main["command"] = ["sh", "-c", f". /bin/probe; {ending(made, main, random)}", "sh", *paths.split()]
     main |= health(made, random)
     made.spec["containers"] = [main]
-    made.spec["initContainers"] = earlier_containers(random)
+    made.spec["initContainers"] = earlier_containers(made, random)
     if random.random() < 0.08:
         break_start(made, main, random)
     return made
@@ -155,13 +155,18 @@ def health(made, random):
     return fields | some(random, 0.1, lifecycle={"postStart": hook})
 
 
-def earlier_containers(random):
+def earlier_containers(made, random):
     containers = []
     if random.random() < 0.12:
         containers.append(container("init", random) | {"command": ["sh", "-c", ". /bin/probe"]})
     if random.random() < 0.12:
-        lasting = ["sh", "-c", "trap 'exit 0' TERM; . /bin/probe; sleep 9999 & wait"]
-        containers.append(container("sidecar", random) | {"command": lasting, "restartPolicy": "Always"})
+        lasting = ["sh", "-c", "trap 'exit 0' TERM; . /bin/probe; touch /tmp/printed; sleep 9999 & wait"]
+        sidecar = container("sidecar", random) | {"command": lasting, "restartPolicy": "Always"}
+        if made.fate == "ends":
+            # The end of the main container stops the sidecar, so the hook holds that one back.
+            has_printed = ["sh", "-c", "until [ -e /tmp/printed ]; do sleep 1; done"]
+            sidecar["lifecycle"] = {"postStart": {"exec": {"command": has_printed}}}
+        containers.append(sidecar)
     return containers
 
 
