@@ -520,6 +520,21 @@ async fn a_running_server_is_measured_by_its_endpoints() {
 }
 
 #[test]
+fn endpoints_beside_start_get_a_warning() {
+    let results = bench(&[
+        "put:1",
+        "--start",
+        "--endpoints=http://127.0.0.1:1",
+        "--duration=200ms",
+        "--threshold=put:1/memory>1B",
+        "-ojson",
+    ]);
+
+    let warnings = results["warnings"].to_string();
+    assert!(warnings.contains("--endpoints is ignored"), "{warnings}");
+}
+
+#[test]
 fn the_overview_blames_the_round_trip_of_distant_members() {
     let results = bench(&[
         "overview",
@@ -565,6 +580,17 @@ fn invalid_loads_and_servers_are_reported() {
     assert!(
         shared.starts_with("kontiki: leader-disk needs --start or --etcd-bin"),
         "{shared}"
+    );
+
+    // Only members that the command starts have this figure.
+    let unknowable = failure(&[
+        "put:1",
+        "--endpoints=http://127.0.0.1:1",
+        "--threshold=put:1/cpu<1s",
+    ]);
+    assert!(
+        unknowable.contains("put:1/p99") && !unknowable.contains("put:1/memory"),
+        "{unknowable}"
     );
 
     let list = text(&succeed(Command::new(KONTIKI).args(["bench", "--list"])).stdout);

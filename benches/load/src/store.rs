@@ -126,6 +126,7 @@ pub(crate) fn run(arguments: &Arguments, program: Program) -> Result<()> {
         &loads,
         arguments.clients,
         &arguments.rate,
+        arguments.may_start_servers(&loads),
     ))?;
 
     let rounds = Rounds {
@@ -154,6 +155,12 @@ fn urls(text: &str) -> Result<String> {
 impl Arguments {
     fn starts_servers(&self) -> bool {
         self.start || self.etcd_bin.is_some()
+    }
+
+    /// The overview starts its own servers if it finds none.
+    fn may_start_servers(&self, loads: &Loads) -> bool {
+        let is_named = consent::is_named(&self.store) || self.vs.is_some();
+        self.starts_servers() || (loads.has_overview() && !is_named)
     }
 
     /// Whether all loads run although none is named. Scripts that use these flags rely on it.
@@ -255,6 +262,12 @@ impl Arguments {
 
 async fn measure_started(rounds: Rounds<'_>) -> Result<()> {
     rounds.report.introduce();
+    // Release 0.5.0 accepts these flags together, so they are not refused.
+    if rounds.arguments.store.endpoints.is_some() {
+        let warning = "--endpoints is ignored: --start and --etcd-bin measure new members";
+        rounds.report.warn(warning.to_owned());
+    }
+
     let is_shared = rounds.loads.iter().any(|load| !load.kind.needs_isolation());
     let mut servers = if is_shared {
         rounds.arguments.start(Isolation::Shared).await?

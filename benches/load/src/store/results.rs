@@ -82,7 +82,10 @@ pub(super) fn possible_figures(
     loads: &Loads,
     clients: Option<u32>,
     rates: &[u32],
+    may_start_servers: bool,
 ) -> Vec<PossibleFigure> {
+    let of_members = if may_start_servers { OF_MEMBERS } else { &[] };
+
     let mut possible = Vec::new();
     for load in loads.iter() {
         let measures: Vec<Measure> = match load.kind {
@@ -96,7 +99,7 @@ pub(super) fn possible_figures(
             }
             _ => OF_CLIENTS
                 .iter()
-                .chain(OF_MEMBERS)
+                .chain(of_members)
                 .map(|(measure, _)| *measure)
                 .collect(),
         };
