@@ -32,7 +32,7 @@ pub struct Join {
     /// Join token. Other users of this machine can see command lines; prefer --token-file there.
     #[arg(long, env = TOKEN_VARIABLE, hide_env_values = true, help_heading = "Joining")]
     token: Option<Secret>,
-    /// File with the join token.
+    /// File with the join token. It is preferred to a --token beside it.
     #[arg(long, value_name = "FILE", help_heading = "Joining")]
     token_file: Option<PathBuf>,
 }
