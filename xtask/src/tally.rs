@@ -10,6 +10,8 @@ use std::process::Command;
 use crate::process::{Failure, run_and_read};
 
 pub const VARIABLE: &str = "KONTIKI_TALLY";
+/// Of all counts, only this one is often 1.
+pub const TESTS_PASS: &str = "tests pass";
 
 /// Does nothing outside `release-check`.
 pub fn add(number: usize, what: &str) -> Result<(), Failure> {
@@ -58,7 +60,10 @@ pub fn total(lines: &str) -> Result<String, Failure> {
     let shown: Vec<String> = counts
         .iter()
         .filter(|count| count.number > 0)
-        .map(|count| format!("{} {}", count.number, count.what))
+        .map(|count| match (count.number, count.what) {
+            (1, TESTS_PASS) => "1 test passes".to_owned(),
+            (number, what) => format!("{number} {what}"),
+        })
         .collect();
     Ok(shown.join(", "))
 }
@@ -97,6 +102,7 @@ mod tests {
         let lines = "2 tests pass\n0 fail\n0 skip\n3 tests pass\n0 fail\n1 skip\n";
 
         assert_eq!(total(lines).unwrap(), "5 tests pass, 1 skip");
+        assert_eq!(total("1 tests pass").unwrap(), "1 test passes");
         assert_eq!(total("").unwrap(), "");
         assert!(total("some tests").is_err());
     }

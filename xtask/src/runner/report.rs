@@ -107,7 +107,7 @@ impl Report {
     pub fn close(self) -> Result<(), Failure> {
         let summary = self.summary(is_ci());
         print!("{}", summary.text);
-        tally::add(summary.passed, "tests pass")?;
+        tally::add(summary.passed, tally::TESTS_PASS)?;
         tally::add(summary.failed, "fail")?;
         tally::add(summary.skipped, "are skipped")?;
 
