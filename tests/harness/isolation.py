@@ -5,7 +5,6 @@ outlast a machine. On every machine, the interface is eth0.
 """
 
 import os
-import select
 import shlex
 import signal
 import subprocess
@@ -93,12 +92,12 @@ class Machine:
 
     def power_off(self) -> None:
         """Kills all processes of the machine, if it runs, and waits for their end."""
-        with suppress(ChildProcessError):
-            process = os.pidfd_open(self.init())
-            signal.pidfd_send_signal(process, signal.SIGKILL)
+        # A pidfd would do, but conda-forge's Python is built without `os.pidfd_open`.
+        with suppress(ChildProcessError, ProcessLookupError):
+            init = self.init()
+            os.kill(init, signal.SIGKILL)
             # The first process of a namespace ends last.
-            select.select([process], [], [], TIMEOUT_S)
-            os.close(process)
+            wait_for(f"the end of {self.name}", lambda: has_ended(init))
 
     def init(self) -> int:
         """Returns the ID of the machine's first process. Raises ChildProcessError if the machine is off."""
@@ -230,3 +229,10 @@ def bridge(name: str, address: str) -> str:
 
 def printed(result: subprocess.CompletedProcess[str]) -> str:
     return result.stdout + result.stderr
+
+
+def has_ended(pid: int) -> bool:
+    try:
+        return "\nState:\tZ" in Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return True

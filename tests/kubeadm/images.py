@@ -79,7 +79,8 @@ class Image:
         return self
 
     def add_python(self):
-        library = Path(sysconfig.get_path("stdlib"))
+        # The interpreter looks for its library beside its real path, which under pyenv may be behind a link.
+        library = Path(sysconfig.get_path("stdlib")).resolve()
         unused = shutil.ignore_patterns("site-packages", "test", "__pycache__", "config-*", "idlelib", "ensurepip")
         shutil.copytree(library, self.root / library.relative_to("/"), ignore=unused)
 
