@@ -24,7 +24,8 @@ def check(site):
     snapshot = save_large_snapshot(site)
 
     start = time.monotonic()
-    command = f"kontiki import {snapshot} --data-dir large/server --config large/config.yaml --yes"
+    # The copies of a pod are too many for its ReplicaSet, as the import's trial finds.
+    command = f"kontiki import {snapshot} --data-dir large/server --config large/config.yaml --yes --accept restarts"
     output = first.run(f"'{sys.executable}' -c '{MEASURE}' {command}")
     time_s = time.monotonic() - start
     memory_bytes = int(output.split()[-1]) * 1024
