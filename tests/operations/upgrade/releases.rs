@@ -52,5 +52,7 @@ fn no_request_fails_on_the_way_from_the_previous_release_and_back() {
 
     println!("{printed}{}", visitor.assert_none_failed());
     writer.assert_nothing_lost(&site.machines);
-    assert_eq!(first.kubectl(PODS), pods);
+
+    let events = || first.kubectl("get events --sort-by=.metadata.creationTimestamp");
+    assert_eq!(first.kubectl(PODS), pods, "{}", events());
 }
