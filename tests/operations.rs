@@ -19,6 +19,7 @@ mod lock_out;
 mod lost_store;
 mod nodes;
 mod reboots;
+mod restart_notice;
 mod restarts;
 mod upgrade;
 mod volume_stories;

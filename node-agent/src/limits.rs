@@ -265,8 +265,11 @@ pub(crate) const DATA_PLANE_TIME_PER_CHANGE: Duration = Duration::from_millis(5)
 /// Backoff before a failed data plane is started again.
 pub(crate) const DATA_PLANE_RESTART_FIRST: Duration = Duration::from_millis(20);
 pub(crate) const DATA_PLANE_RESTART_MAX: Duration = Duration::from_secs(10);
-/// A stopping agent waits this long for the renewal that announces its restart.
-pub(crate) const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A stopping agent tries this long to announce its restart, which is what its Lease has left when
+/// a renewal is due. It then stops without the notice.
+pub(crate) const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
+/// With no server up, each attempt fails at once, and the agent gives up after this many retries.
+pub(crate) const RESTART_NOTICE_RETRIES: usize = 3;
 /// Connections to one `healthCheckNodePort`. Further ones wait.
 pub const HEALTH_CHECKS_AT_ONCE: usize = 32;
 /// Such a connection is closed after this time.

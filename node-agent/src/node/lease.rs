@@ -36,7 +36,7 @@ use crate::client::recorder::{Note, Recorder};
 use crate::config::AgentConfig;
 use crate::limits::{
     API_RESPONSE_TIMEOUT, API_RETRY_FIRST, LEASE_RESPONSE_TIMEOUT, LEASE_RESPONSE_TIMEOUT_MAX,
-    LEASE_RESPONSE_TIMEOUT_MIN, RESTART_NOTICE_TIMEOUT,
+    LEASE_RESPONSE_TIMEOUT_MIN, RESTART_NOTICE_RETRIES, RESTART_NOTICE_TIMEOUT,
 };
 use crate::runtime::lease::FencedPod;
 use crate::runtime::{Runtime, lease};
@@ -88,11 +88,34 @@ impl NodeLease {
 
     /// Asks the cluster to wait for the next agent. Durations that the user has chosen stay.
     pub(crate) async fn announce_restart(&self) {
-        if self.follows_pace {
-            let renewing = self.renew(Pace::RESTARTING, RESTART_NOTICE_TIMEOUT / 2);
-            // If no server answers, none judges the node either.
-            let _ = tokio::time::timeout(RESTART_NOTICE_TIMEOUT, renewing).await;
+        if !self.follows_pace {
+            return;
         }
+
+        let cause = match tokio::time::timeout(RESTART_NOTICE_TIMEOUT, self.send_notice()).await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no response within {RESTART_NOTICE_TIMEOUT:?}"),
+        };
+        // This is no warning, because it is normal on a cluster's only machine.
+        tracing::info!(cause, "cannot announce the restart in the node lease");
+    }
+
+    /// The client never repeats a write that may have arrived, but a renewal is idempotent. The
+    /// first attempt can well fail, since `kontiki up` has just stopped the machine's own server.
+    async fn send_notice(&self) -> Result<(), kube::Error> {
+        let mut renewed = self
+            .renew(Pace::RESTARTING, LEASE_RESPONSE_TIMEOUT_MIN)
+            .await;
+
+        for _ in 0..RESTART_NOTICE_RETRIES {
+            if renewed.is_ok() {
+                break;
+            }
+            tokio::time::sleep(API_RETRY_FIRST).await;
+            renewed = self.renew(Pace::RESTARTING, LEASE_RESPONSE_TIMEOUT).await;
+        }
+        renewed.map(drop)
     }
 
     async fn renew_forever(self: Arc<Self>) {
