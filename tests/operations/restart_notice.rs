@@ -35,4 +35,7 @@ fn the_notice_reaches_another_server_if_the_agents_own_hangs() {
     first.succeed(&format!("kill -STOP {server}; kill -TERM {agent}"));
 
     await_pace("the notice", "3");
+
+    // The machine's clean-up would wait a minute for a stopped server.
+    first.succeed(&format!("kill -CONT {server}"));
 }
