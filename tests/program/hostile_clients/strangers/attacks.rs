@@ -53,8 +53,11 @@ pub fn generate(rng: &mut StdRng, paths: &[&str], is_tls: bool) -> Attack {
 }
 
 /// One connection that asks for more than a port has: requests with long queries and no body.
+///
+/// The parameters are empty. They are charged like others, which a debug build takes seconds to
+/// parse, or on a busy machine longer than the test can wait.
 pub fn long_queries(path: &str) -> Vec<u8> {
-    let head = head(&format!("{path}?{}", "a&".repeat(30_000)));
+    let head = head(&format!("{path}?{}", "&".repeat(60_000)));
     let streams = (0..190).map(|n| block(2 * n + 1, &head, 0, true));
     connection(None, streams)
 }
