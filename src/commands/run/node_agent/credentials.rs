@@ -376,11 +376,15 @@ server, or --kubeconfig",
         }
 
         // None is registered while a cluster starts.
-        let direct = if registered.is_empty() {
+        let mut direct = if registered.is_empty() {
             known.clone()
         } else {
             registered
         };
+        if let Some(front) = &self.front {
+            front.put_alias_last(&mut direct, address);
+        }
+
         let arrange = |is_first| {
             self.front
                 .as_ref()

@@ -4,6 +4,7 @@
 //! The agent prefers it while it answers, and falls back to the addresses that the servers have
 //! registered.
 
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use kontiki_control::join::client::API_PORT;
@@ -40,9 +41,28 @@ impl Front {
         servers
     }
 
+    /// Moves the server at the node's `address` to the end, if the front is that same server. An
+    /// agent that leaves the front because it hangs would otherwise wait for it a second time.
+    pub fn put_alias_last(&self, servers: &mut [String], address: IpAddr) {
+        if !self.is_local() {
+            return;
+        }
+
+        servers.sort_by_key(|url| {
+            let authority = url.trim_start_matches("https://").trim_end_matches('/');
+            let socket = authority.parse::<SocketAddr>();
+            socket.is_ok_and(|socket| socket.ip() == address)
+        });
+    }
+
     /// Whether it stands for all servers, as far as one can tell.
     pub fn is_balancer(&self, registered: &[String]) -> bool {
-        !registered.contains(&self.0) && !self.0.starts_with("https://127.0.0.1:")
+        !registered.contains(&self.0) && !self.is_local()
+    }
+
+    /// Whether it is the server on this machine, as under `kontiki up`.
+    fn is_local(&self) -> bool {
+        self.0.starts_with("https://127.0.0.1:")
     }
 }
 
@@ -78,5 +98,22 @@ mod tests {
             arranged("a https://balancer:6443/", true),
             ["a", "https://balancer:6443/"]
         );
+    }
+
+    #[test]
+    fn the_machines_own_server_comes_last_only_behind_a_local_front() {
+        let [own, second, third] = [
+            "https://10.0.0.1:6443",
+            "https://10.0.0.12:6443",
+            "https://[fd00::3]:6443",
+        ];
+        let sorted = |front: &str| {
+            let mut servers = [own, second, third].map(str::to_owned);
+            Front(front.to_owned()).put_alias_last(&mut servers, [10, 0, 0, 1].into());
+            servers
+        };
+
+        assert_eq!(sorted("https://127.0.0.1:6443"), [second, third, own]);
+        assert_eq!(sorted("https://balancer:6443"), [own, second, third]);
     }
 }
