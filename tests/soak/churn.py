@@ -17,6 +17,11 @@ WIDGETS = 20
 CYCLES_PER_MINUTE = 5
 
 
+def keep_no_deleted_volumes(cluster: Cluster) -> None:
+    """Nodes would keep each cycle's volume for a day, which looks like a leak."""
+    cluster.kubectl("annotate", "--overwrite", "storageclass/local-path", "kontiki/keep-deleted=false")
+
+
 def start_residents(cluster: Cluster) -> None:
     cluster.kubectl("apply", f"--filename={HERE}/resident.yaml")
     cluster.kubectl("rollout", "status", "daemonset/resident")

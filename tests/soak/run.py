@@ -56,6 +56,7 @@ def main() -> None:
 
 def soak(cluster: Cluster, minutes: int, csv: Path) -> list[trend.Sample]:
     samples, connections = [], []
+    churn.keep_no_deleted_volumes(cluster)
     churn.start_residents(cluster)
     for minute, fault in zip(range(1, minutes + 1), itertools.cycle(FAULTS)):
         start = time.monotonic()
