@@ -252,7 +252,7 @@ fn a_container_has_its_disk_usage_although_its_pod_was_measured_before_it_starte
     let node = start_node(&mut network, dir.path());
     let first_container = || {
         let summary = node.kubectl("get --raw /api/v1/nodes/node/proxy/stats/summary");
-        serde_json::from_str::<Value>(&summary).unwrap()["pods"][0]["containers"][0].take()
+        serde_json::from_str::<Value>(&summary).unwrap()["pods"][0]["containers"][0].clone()
     };
 
     let init = container(
