@@ -109,6 +109,12 @@ impl<F: Future<Output = Result<Response<B>, Infallible>>, B> Future for Answerin
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
+        // Each stream has a task. Thousands may be queued ahead of the one that closes the
+        // connection, and their responses would all be made before any memory is freed.
+        let is_evicted = |charge: &Arc<Charge>| charge.account.evicted.is_cancelled();
+        if this.charge.as_ref().is_some_and(is_evicted) {
+            return Poll::Ready(Err(NoMemory));
+        }
         let Some(call) = this.call.as_pin_mut() else {
             return Poll::Ready(Err(NoMemory));
         };

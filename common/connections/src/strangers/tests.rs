@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body::Body as _;
 use hyper::body::Incoming;
+use hyper::service::Service as _;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
@@ -71,6 +72,18 @@ async fn others_are_evicted_if_an_evicted_connection_keeps_its_memory() {
     let leaving = async move { other.account.clone().evicted().await };
     let both = async { tokio::join!(budget.clone().room(), leaving) };
     tokio::time::timeout(DEADLINE, both).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_queued_request_of_an_evicted_stranger_is_not_served() {
+    let account = Budget::new(MIB).account();
+    let answer = |_| async { Ok::<_, Infallible>(Response::new(String::new())) };
+    let service = account.above_http(hyper::service::service_fn(answer));
+    let [first, second] = [(); 2].map(|()| service.call(Request::new(String::new())));
+
+    assert!(first.await.is_ok());
+    account.evicted.cancel();
+    assert!(second.await.is_err());
 }
 
 #[tokio::test]
