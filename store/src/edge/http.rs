@@ -82,7 +82,7 @@ pub(super) fn metrics_routes(edge: Edge) -> Router {
 }
 
 fn probes(edge: Edge) -> Router {
-    health::routes(edge.clone()).route("/metrics", get(metrics::text).with_state(edge))
+    health::routes(edge.clone()).route("/metrics", metrics::route().with_state(edge))
 }
 
 async fn version(State(edge): State<Edge>) -> Response {

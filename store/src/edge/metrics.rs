@@ -8,17 +8,42 @@ pub(super) mod layer;
 #[cfg(test)]
 mod tests;
 
+use std::sync::{Arc, OnceLock};
+
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get};
+use bytes::Bytes;
+use parking_lot::Mutex;
 use tonic::Code;
 
 use super::{ETCD_VERSION, Edge};
 use crate::io::process::Usage;
 use crate::metrics::Metrics;
 
-pub(super) async fn text(State(edge): State<Edge>) -> Response {
-    let text = edge.member.metrics().scrapes.count(|| edge.metrics_text());
+pub(super) fn route() -> MethodRouter<Edge> {
+    let next_page = Arc::new(NextPage::default());
+    get(move |State(edge)| scrape(edge, next_page))
+}
+
+/// The page whose rendering has not begun. All scrapes that wait for it share it.
+///
+/// Anybody may scrape, and a rendering holds up the thread for milliseconds. One for each request
+/// of a flood would keep a member from its clients and its heartbeats. A cache would be stale.
+type NextPage = Mutex<Arc<OnceLock<Bytes>>>;
+
+async fn scrape(edge: Edge, next_page: Arc<NextPage>) -> Response {
+    let page = next_page.lock().clone();
+    // The scrapes that are already queued join this one, and other tasks run between renderings.
+    tokio::task::yield_now().await;
+
+    let render = || {
+        *next_page.lock() = Arc::default();
+        edge.metrics_text().into()
+    };
+    let scrapes = &edge.member.metrics().scrapes;
+    let text = scrapes.count(|| page.get_or_init(render).clone());
     (
         [(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
         text,

@@ -6,10 +6,9 @@ use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
 use super::Edge;
-use crate::io::process::{Usage, command_line};
+use crate::io::process::{command_line, max_fds, resident_bytes};
 
 pub(super) async fn page(State(edge): State<Edge>) -> Response {
-    let usage = Usage::now();
     let status = edge.member.status();
     let state = match status.leader {
         Some(leader) if leader == status.id => "StateLeader",
@@ -19,8 +18,8 @@ pub(super) async fn page(State(edge): State<Edge>) -> Response {
 
     let vars = json!({
         "cmdline": command_line(),
-        "file_descriptor_limit": usage.max_fds,
-        "memstats": { "Sys": usage.resident_bytes },
+        "file_descriptor_limit": max_fds(),
+        "memstats": { "Sys": resident_bytes() },
         "raft.status": {
             "id": status.id.to_string(),
             "term": status.term.0,

@@ -34,9 +34,10 @@ pub fn command_line() -> Vec<String> {
 const TICKS_PER_SECOND: f64 = 100.0;
 
 impl Usage {
+    /// Lists the open files, which takes milliseconds if the process has many connections.
     pub fn now() -> Self {
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let status = status();
         let network = fs::read_to_string("/proc/self/net/netstat").unwrap_or_default();
         // One of them is the directory handle of this read.
         let open_fds =
@@ -47,13 +48,25 @@ impl Usage {
             resident_bytes: status_bytes(&status, "VmRSS:"),
             virtual_bytes: status_bytes(&status, "VmSize:"),
             open_fds,
-            max_fds: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
+            max_fds: max_fds(),
             virtual_max_bytes: getrlimit(Resource::As).current.unwrap_or(u64::MAX),
             start_time_s: start_time().unwrap_or(0.0),
             received_bytes: ip_extended(&network, "InOctets").unwrap_or(0),
             sent_bytes: ip_extended(&network, "OutOctets").unwrap_or(0),
         }
     }
+}
+
+pub(crate) fn max_fds() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+pub(crate) fn resident_bytes() -> u64 {
+    status_bytes(&status(), "VmRSS:")
+}
+
+fn status() -> String {
+    fs::read_to_string("/proc/self/status").unwrap_or_default()
 }
 
 /// Reads a line of `/proc/self/status`, in kB.

@@ -116,6 +116,22 @@ fn requests_are_counted_under_etcds_names() {
     });
 }
 
+#[test]
+fn concurrent_scrapes_share_one_rendering_and_a_later_one_is_fresh() {
+    const SERVED: &str = r#"promhttp_metric_handler_requests_total{code="200"}"#;
+    run(async {
+        let alone = Alone::start().await;
+        let router = Edge::new(alone.member.clone(), EdgeConfig::default()).router();
+        let scrape = async || Scrape::parse(&call(&router, "/metrics", "").await);
+
+        for concurrent in futures::future::join_all([(); 20].map(|()| scrape())).await {
+            concurrent.check(SERVED, 0.0);
+        }
+        scrape().await.check(SERVED, 20.0);
+        alone.member.shutdown().await;
+    });
+}
+
 fn counted_operations(scrape: &Scrape) {
     scrape.check("etcd_mvcc_put_total", 3.0);
     scrape.check("etcd_mvcc_delete_total", 2.0);
