@@ -1,5 +1,5 @@
 //! Generated floods of clients without credentials, against each port of a cluster: no process
-//! grows beyond a port's budget, and its users are still served.
+//! panics or grows beyond a port's budget, and its users are still served.
 //!
 //! Each round has a seed, which `KONTIKI_SEED` makes the first one. With `KONTIKI_MINUTES`,
 //! rounds are longer and go on for that time; `cargo xtask flood` sets it.
@@ -146,6 +146,8 @@ async fn round(cluster: &Cluster, at_rest: &BTreeMap<&str, u64>, seed: u64, size
         grown >> 20,
         asked.elapsed()
     );
+    // First, because a backtrace loads 100 MiB of symbols.
+    cluster.assert_has_not_panicked();
     assert!(grown <= budget, "the budget is {} MiB", budget >> 20);
     flooding.shutdown().await;
 }

@@ -145,6 +145,20 @@ impl Cluster {
         ports
     }
 
+    /// A panic ends only its task, and users are still served. So only the logs show it.
+    pub fn assert_has_not_panicked(&self) {
+        let of_dev = fs::read_dir(self.dev.dir.path().join("data/logs")).unwrap();
+        let others = [self.dev.dir.path().join("dev.log"), self.store.log(0)];
+
+        for file in of_dev.map(|entry| entry.unwrap().path()).chain(others) {
+            let log = fs::read(&file).unwrap();
+            if let Some((_, rest)) = String::from_utf8_lossy(&log).split_once("panicked at ") {
+                let cause: Vec<&str> = rest.lines().take(2).collect();
+                panic!("{} has a panic at {}", file.display(), cause.join(" "));
+            }
+        }
+    }
+
     /// Each check opens new connections, which start as a stranger's do.
     pub fn assert_serves_its_users(&self, port: &Port, round: u64) {
         let kubectl = self.dev.kubectl();
