@@ -52,6 +52,8 @@ pub const BUFFERED_MS_MIN: u64 = 5000;
 /// What the clients of a port may occupy before they have authenticated. Above it, the most
 /// expensive ones are disconnected.
 pub const STRANGER_BYTES_MAX: usize = 256 << 20;
+/// A stranger's first requests wait for no turn. They suffice to get a token and to show it.
+pub(crate) const STRANGER_REQUESTS_FREE: u64 = 2;
 /// Between these ages, a connection is the more likely to be disconnected the older it is.
 pub(crate) const STRANGER_AGE_MS_MIN: u64 = 100;
 pub(crate) const STRANGER_AGE_MS_MAX: u64 = 1000;

@@ -3,7 +3,8 @@
 //! A few bytes on the wire can occupy a hundred times as much once they are decoded, and hyper
 //! holds much of that before a service sees a request. So each connection has an [`Account`], which
 //! is charged by wrappers around its socket and its service. When the accounts of a port exceed its
-//! [`Budget`], strangers are not read until the most expensive of them have been disconnected.
+//! [`Budget`], strangers are neither read nor served until the most expensive of them have been
+//! disconnected.
 //!
 //! A connection leaves the budget once its client has authenticated. The wrappers then cost one
 //! atomic load each. [`usage`] has the estimates.
@@ -13,6 +14,7 @@
 mod frames;
 mod hpack;
 mod io;
+mod pacing;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -28,7 +30,6 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 pub use self::io::MeteredIo;
@@ -50,7 +51,7 @@ pub struct Budget {
     threshold: AtomicUsize,
     evictions: AtomicU64,
     has_room: Notify,
-    /// Has one permit.
+    /// Has one permit: see [`pacing::Turn`].
     turns: Semaphore,
     accounts: Mutex<HashMap<u64, Weak<Account>>>,
     ids: AtomicU64,
@@ -80,6 +81,8 @@ impl Budget {
             is_trusted: AtomicBool::new(false),
             usage: Mutex::default(),
             size: AtomicUsize::new(0),
+            requests: AtomicU64::new(0),
+            turns: Semaphore::new(1),
             evicted: CancellationToken::new(),
         });
         let weak = Arc::downgrade(&account);
@@ -108,17 +111,6 @@ impl Budget {
                 self.evict(&|_| self.used.load(Ordering::SeqCst));
             }
         }
-    }
-
-    /// Completes when a stranger that sends much may be read again. One of them gets its turn each
-    /// time that all other tasks have run, so a thousand delay a user no more than one does.
-    fn turn(self: &Arc<Self>) -> JoinHandle<()> {
-        let budget = self.clone();
-        // In a task of its own, or a connection that hyper has stopped reading would hold up all.
-        tokio::spawn(async move {
-            let _turn = budget.turns.acquire().await;
-            tokio::task::yield_now().await;
-        })
     }
 
     /// Replaces the size of one account. Returns whether that calls for an eviction.
@@ -198,6 +190,11 @@ pub struct Account {
     usage: Mutex<Usage>,
     /// The account's part of the budget. It changes under the lock of `usage`.
     size: AtomicUsize,
+    /// The requests that the client has begun as a stranger.
+    requests: AtomicU64,
+    /// Has one permit, so that many streams get no more turns than one. It is closed when the client
+    /// is no longer a stranger, which ends their wait.
+    turns: Semaphore,
     evicted: CancellationToken,
 }
 
@@ -213,6 +210,7 @@ impl Account {
     pub fn trust(&self) {
         if !self.is_trusted() {
             self.update(|_| self.is_trusted.store(true, Ordering::Relaxed));
+            self.turns.close();
         }
     }
 
@@ -221,6 +219,7 @@ impl Account {
     pub fn welcome(&self) {
         if self.is_stranger() {
             self.update(|_| self.is_visitor.store(true, Ordering::Relaxed));
+            self.turns.close();
         }
     }
 

@@ -55,6 +55,14 @@ struct Round {
     connections_max: u64,
 }
 
+struct Flood<'a> {
+    port: &'a Port,
+    is_tls: bool,
+    attack: Attack,
+    open_max: usize,
+    seed: u64,
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_stay_within_the_budget_of_every_port() {
     let number = |name| {
@@ -73,8 +81,9 @@ async fn strangers_stay_within_the_budget_of_every_port() {
         .map(|(name, pid)| (*name, resident_bytes(pid)))
         .collect();
 
+    let port_named = |name| cluster.ports.iter().find(|port| port.name == name).unwrap();
     for name in ["server-1 API", "store client", "agent Ingress"] {
-        let port = cluster.ports.iter().find(|port| port.name == name).unwrap();
+        let port = port_named(name);
         let bytes = attacks::long_queries(port.paths[0]);
         let stream = connect(port.address, is_tls(port.address).await).await;
         // Sooner than any timeout of these requests.
@@ -84,6 +93,15 @@ async fn strangers_stay_within_the_budget_of_every_port() {
             "{name} keeps a connection beyond its budget"
         );
     }
+
+    let scrapes = Flood {
+        port: port_named("store metrics"),
+        is_tls: false,
+        attack: attacks::scrapes(),
+        open_max: SAMPLE.connections_max as usize,
+        seed: first_seed,
+    };
+    round(&cluster, &at_rest, scrapes, SAMPLE).await;
 
     let started = Instant::now();
     for seed in first_seed.. {
@@ -97,16 +115,33 @@ async fn strangers_stay_within_the_budget_of_every_port() {
         if is_over {
             return;
         }
-        round(&cluster, &at_rest, seed, size).await;
+        round(&cluster, &at_rest, generate(&cluster, seed).await, size).await;
     }
 }
 
-async fn round(cluster: &Cluster, at_rest: &BTreeMap<&str, u64>, seed: u64, size: Round) {
+async fn generate(cluster: &Cluster, seed: u64) -> Flood<'_> {
     let port = &cluster.ports[seed as usize % cluster.ports.len()];
     let is_tls = is_tls(port.address).await;
     let mut rng = StdRng::seed_from_u64(seed);
     let attack = attacks::generate(&mut rng, port.paths, is_tls);
     let open_max = [300, 1000, 3000, 8000][rng.random_range(0..4)];
+    Flood {
+        port,
+        is_tls,
+        attack,
+        open_max,
+        seed,
+    }
+}
+
+async fn round(cluster: &Cluster, at_rest: &BTreeMap<&str, u64>, planned: Flood<'_>, size: Round) {
+    let Flood {
+        port,
+        is_tls,
+        attack,
+        open_max,
+        seed,
+    } = planned;
     println!(
         "KONTIKI_SEED={seed}: {} at {}, up to {open_max} connections: {}",
         port.name, port.address, attack.description

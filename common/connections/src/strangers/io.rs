@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::task::JoinHandle;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::Account;
+use super::pacing::{Room, Turn};
 use super::usage::{READ_SIZE, Usage};
 use crate::{NoMemory, OnWake};
 
@@ -63,10 +63,8 @@ pub struct MeteredIo<I> {
     is_evicted: bool,
     /// Bytes of plaintext that were read since the connection's last turn.
     burst: usize,
-    /// The wait for the connection's next turn: see [`super::Budget::turn`].
-    turn: Option<JoinHandle<()>>,
-    /// The wait for room in the budget.
-    room: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+    turn: Turn,
+    room: Room,
 }
 
 impl<I> MeteredIo<I> {
@@ -79,8 +77,8 @@ impl<I> MeteredIo<I> {
             is_write_blocked: false,
             is_evicted: false,
             burst: 0,
-            turn: None,
-            room: None,
+            turn: Turn::default(),
+            room: Room::default(),
         }
     }
 
@@ -91,22 +89,6 @@ impl<I> MeteredIo<I> {
             return Err(io::Error::new(io::ErrorKind::OutOfMemory, NoMemory));
         }
         Ok(())
-    }
-
-    /// Is ready when the budget allows this connection to be read.
-    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let budget = &self.account.budget;
-        // An ordinary visitor is outside of the budget.
-        let is_free = !self.account.is_stranger() && self.account.size() == 0;
-        if budget.is_exceeded() && !is_free {
-            let room = self
-                .room
-                .get_or_insert_with(|| Box::pin(budget.clone().room()));
-            ready!(room.as_mut().poll(context));
-        }
-
-        self.room = None;
-        Poll::Ready(())
     }
 
     /// Notes whether the client takes what is written. Returns `polled`, or an error in place of a
@@ -146,14 +128,12 @@ impl<I: AsyncRead + Unpin> MeteredIo<I> {
         // Decoding megabytes, of one connection or of many, would delay all other tasks, such as a
         // member's heartbeats.
         if self.burst >= READ_SIZE && self.account.is_stranger() {
-            let turn = self.turn.get_or_insert_with(|| self.account.budget.turn());
-            // The turn's task fails only while the runtime shuts down.
-            let _ = ready!(Pin::new(turn).poll(context));
-            self.turn = None;
+            self.turn = Turn::queue(&self.account);
             self.burst = 0;
         }
 
-        ready!(self.poll_room(context));
+        ready!(self.turn.poll(context));
+        ready!(self.room.poll(&self.account, context));
         if buf.remaining() <= READ_SIZE {
             return Pin::new(&mut self.io).poll_read(context, buf);
         }

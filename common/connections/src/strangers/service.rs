@@ -1,9 +1,10 @@
 //! Charges an account for the requests that hyper passes to a service, and for their bodies and
-//! responses.
+//! responses. A stranger's requests also wait for their turn, and for room in the budget.
 
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -12,9 +13,11 @@ use http_body::{Body, Frame, SizeHint};
 use hyper::service::Service;
 use pin_project_lite::pin_project;
 
+use super::pacing::{Room, Turn};
 use super::usage::{CHUNK_COST, STREAM_COST, Usage, request_cost};
 use super::{Account, Charge};
 use crate::NoMemory;
+use crate::limits::STRANGER_REQUESTS_FREE;
 
 impl Account {
     /// Wraps what hyper calls.
@@ -46,19 +49,13 @@ where
         let account = &self.account;
         if account.is_trusted() {
             let request = request.map(|body| Inbound { body, charge: None });
-            return Answering {
-                call: Some(self.service.call(request)),
-                charge: None,
-            };
+            return Answering::new(Some(self.service.call(request)), None);
         }
 
         let cost = request_cost(request.uri(), request.headers());
         let charge = Arc::new(Charge::new(account, cost));
         if account.evicted.is_cancelled() {
-            return Answering {
-                call: None,
-                charge: None,
-            };
+            return Answering::new(None, None);
         }
 
         if request.version() == Version::HTTP_2
@@ -66,8 +63,13 @@ where
         {
             *request.uri_mut() = uri;
         }
+        let mut turn = Turn::default();
         if account.is_stranger() {
             request.extensions_mut().insert(account.clone());
+            // One read can bring hundreds of requests, pipelined or as streams.
+            if account.requests.fetch_add(1, Ordering::Relaxed) >= STRANGER_REQUESTS_FREE {
+                turn = Turn::queue(account);
+            }
         }
 
         let has_body = !request.body().is_end_stream();
@@ -76,10 +78,12 @@ where
             body,
             charge: has_body.then(|| charge.clone()),
         });
-        Answering {
-            call: Some(self.service.call(request)),
-            charge: Some(charge),
-        }
+        let admission = Admission {
+            charge,
+            turn,
+            room: Room::default(),
+        };
+        Answering::new(Some(self.service.call(request)), Some(admission))
     }
 }
 
@@ -100,7 +104,14 @@ pin_project! {
     pub struct Answering<F> {
         #[pin]
         call: Option<F>,
-        charge: Option<Arc<Charge>>,
+        // `None` for a client that has authenticated.
+        admission: Option<Admission>,
+    }
+}
+
+impl<F> Answering<F> {
+    fn new(call: Option<F>, admission: Option<Admission>) -> Self {
+        Self { call, admission }
     }
 }
 
@@ -109,19 +120,42 @@ impl<F: Future<Output = Result<Response<B>, Infallible>>, B> Future for Answerin
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
-        // Each stream has a task. Thousands may be queued ahead of the one that closes the
-        // connection, and their responses would all be made before any memory is freed.
-        let is_evicted = |charge: &Arc<Charge>| charge.account.evicted.is_cancelled();
-        if this.charge.as_ref().is_some_and(is_evicted) {
-            return Poll::Ready(Err(NoMemory));
-        }
         let Some(call) = this.call.as_pin_mut() else {
             return Poll::Ready(Err(NoMemory));
         };
+        if let Some(admission) = this.admission {
+            ready!(admission.poll(context))?;
+        }
 
         let Ok(response) = ready!(call.poll(context));
-        let charge = this.charge.take();
+        let charge = this.admission.take().map(|admission| admission.charge);
         Poll::Ready(Ok(response.map(|body| Outbound { body, charge })))
+    }
+}
+
+/// What a request is charged, and what its handler waits for.
+struct Admission {
+    charge: Arc<Charge>,
+    turn: Turn,
+    room: Room,
+}
+
+impl Admission {
+    /// Is ready when the handler may take its next step.
+    ///
+    /// Thousands of tasks may be queued ahead of those that close evicted connections. Without
+    /// these checks, their responses would all be made before any memory is freed.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), NoMemory>> {
+        let account = &self.charge.account;
+        if account.evicted.is_cancelled() {
+            return Poll::Ready(Err(NoMemory));
+        }
+
+        if account.is_stranger() {
+            ready!(self.turn.poll(context));
+            ready!(self.room.poll(account, context));
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -1,6 +1,7 @@
 //! A budget, and real connections of hyper that are charged to it.
 
 use std::convert::Infallible;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,9 +11,12 @@ use hyper::body::Incoming;
 use hyper::service::Service as _;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
+use tokio::task::JoinHandle;
 
 use super::frames::tests::frame;
 use super::*;
+use crate::NoMemory;
+use crate::limits::STRANGER_REQUESTS_FREE;
 
 const MIB: usize = 1 << 20;
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -74,16 +78,70 @@ async fn others_are_evicted_if_an_evicted_connection_keeps_its_memory() {
     tokio::time::timeout(DEADLINE, both).await.unwrap();
 }
 
+/// A request whose handler answers at once.
+fn request(account: &Arc<Account>) -> impl Future<Output = Result<(), NoMemory>> + use<> {
+    let answer = |_| async { Ok::<_, Infallible>(Response::new(String::new())) };
+    let service = account.above_http(hyper::service::service_fn(answer));
+    let answering = service.call(Request::new(String::new()));
+    async { answering.await.map(drop) }
+}
+
+async fn is_ready(future: impl Future) -> bool {
+    let mut future = pin!(future);
+    poll_fn(|context| Poll::Ready(future.as_mut().poll(context).is_ready())).await
+}
+
 #[tokio::test]
 async fn a_queued_request_of_an_evicted_stranger_is_not_served() {
     let account = Budget::new(MIB).account();
-    let answer = |_| async { Ok::<_, Infallible>(Response::new(String::new())) };
-    let service = account.above_http(hyper::service::service_fn(answer));
-    let [first, second] = [(); 2].map(|()| service.call(Request::new(String::new())));
+    let [first, second] = [(); 2].map(|()| request(&account));
 
-    assert!(first.await.is_ok());
+    assert_eq!(first.await, Ok(()));
     account.evicted.cancel();
-    assert!(second.await.is_err());
+    assert_eq!(second.await, Err(NoMemory));
+}
+
+#[tokio::test]
+async fn a_request_waits_until_the_memory_of_evicted_strangers_is_freed() {
+    let budget = Budget::new(MIB);
+    let evicted = charged(&budget, 2 * MIB);
+    let mut waiting = pin!(request(&budget.account()));
+    assert!(!is_ready(&mut waiting).await);
+
+    drop(evicted);
+    assert_eq!(waiting.await, Ok(()));
+}
+
+#[tokio::test]
+async fn the_many_requests_of_a_stranger_delay_neither_users_nor_other_strangers() {
+    let budget = Budget::new(usize::MAX / 2);
+    let start = |account: &Arc<Account>, count| -> Vec<_> {
+        (0..count).map(|_| tokio::spawn(request(account))).collect()
+    };
+    let served = |tasks: &[JoinHandle<_>]| tasks.iter().filter(|task| task.is_finished()).count();
+
+    let flooder = budget.account();
+    let flood = start(&flooder, 1000);
+    for other in start(&budget.account(), 10) {
+        other.await.unwrap().unwrap();
+    }
+    assert!((3..=30).contains(&served(&flood)), "{}", served(&flood));
+
+    // A client that authenticates has its queued requests served without turns.
+    flooder.trust();
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(served(&flood), flood.len());
+}
+
+#[tokio::test]
+async fn the_first_requests_of_a_connection_wait_for_no_turn() {
+    let account = Budget::new(MIB).account();
+    for _ in 0..STRANGER_REQUESTS_FREE {
+        assert!(is_ready(request(&account)).await);
+    }
+    assert!(!is_ready(request(&account)).await);
 }
 
 #[tokio::test]

@@ -17,6 +17,9 @@ const CONTINUATION: u8 = 9;
 const UNKNOWN: u8 = 0xf0;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
+const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
+/// The entry of HPACK's static table that replaces the POST of [`head`].
+const GET: u8 = 0x82;
 
 /// The host of the test's Ingress.
 pub const HOST: &str = "stalls.example.com";
@@ -60,6 +63,19 @@ pub fn long_queries(path: &str) -> Vec<u8> {
     let head = head(&format!("{path}?{}", "&".repeat(60_000)));
     let streams = (0..190).map(|n| block(2 * n + 1, &head, 0, true));
     connection(None, streams)
+}
+
+/// Many short requests for a large page, with a window that lets each response be queued whole.
+pub fn scrapes() -> Attack {
+    let mut head = head("/metrics");
+    head[0] = GET;
+    let streams = (0..300).map(|n| block(2 * n + 1, &head, END_STREAM, true));
+    Attack {
+        description: "scrapes that are never read".to_owned(),
+        bytes: connection(Some(1 << 30), streams),
+        is_raw: false,
+        reads: false,
+    }
 }
 
 /// Small and large sizes are equally likely, and so is one near the limit.
@@ -210,8 +226,7 @@ fn http2(rng: &mut StdRng, path: &str) -> (String, Vec<u8>) {
     let (named, fields) = fields(rng);
     let mut head = head(&target);
     if rng.random_ratio(1, 4) {
-        // GET instead of POST.
-        head[0] = 0x82;
+        head[0] = GET;
     }
     let whole = [&head[..], &fields].concat();
 
@@ -313,8 +328,9 @@ fn table(rng: &mut StdRng, path: &str) -> (String, Vec<u8>) {
 }
 
 /// `window` is that of each response.
-fn connection(window: Option<u8>, streams: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
-    let settings = window.map_or_else(Vec::new, |size| vec![0, 4, 0, 0, 0, size]);
+fn connection(window: Option<u32>, streams: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
+    let setting = |size: u32| [&INITIAL_WINDOW_SIZE[..], &size.to_be_bytes()].concat();
+    let settings = window.map_or_else(Vec::new, setting);
     let mut bytes = [OPENING, &frame(SETTINGS, 0, 0, &settings)].concat();
     streams.for_each(|stream| bytes.extend(stream));
     bytes
