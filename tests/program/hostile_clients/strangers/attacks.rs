@@ -1,5 +1,7 @@
 //! Generates what a stranger sends: little on the wire, much in memory, and never finished.
 
+use std::iter::once;
+
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -13,6 +15,7 @@ const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
+const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 const UNKNOWN: u8 = 0xf0;
 const END_STREAM: u8 = 1;
@@ -65,14 +68,16 @@ pub fn long_queries(path: &str) -> Vec<u8> {
     connection(None, streams)
 }
 
-/// Many short requests for a large page, with a window that lets each response be queued whole.
+/// Many short requests for a large page, with windows that let each response be queued whole.
 pub fn scrapes() -> Attack {
+    const WINDOW: u32 = 1 << 30;
+    let connection_window = frame(WINDOW_UPDATE, 0, 0, &WINDOW.to_be_bytes());
     let mut head = head("/metrics");
     head[0] = GET;
     let streams = (0..300).map(|n| block(2 * n + 1, &head, END_STREAM, true));
     Attack {
         description: "scrapes that are never read".to_owned(),
-        bytes: connection(Some(1 << 30), streams),
+        bytes: connection(Some(WINDOW), once(connection_window).chain(streams)),
         is_raw: false,
         reads: false,
     }
