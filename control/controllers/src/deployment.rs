@@ -122,7 +122,7 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
         _ => None,
     });
     let (mut status, deadline) = status::status(deployment, &sets, &goal, attempt, start, now);
-    if sets.new.is_none() {
+    if matches!(start, Some(Start::CreatesSet(_))) {
         // A Deployment has no count until its first collision, and a zero would be stored.
         let collisions = revisions::new_name(cluster, deployment).collisions;
         if collisions != 0 {

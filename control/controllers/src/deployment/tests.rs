@@ -321,6 +321,27 @@ fn only_a_set_that_the_cache_shows_is_a_collision() {
 }
 
 #[test]
+fn a_deployment_that_creates_no_set_has_no_collision() {
+    let (_, mut set) = with_set();
+    let mut paused = deployment(4, "one");
+    paused["spec"]["paused"] = true.into();
+    set["metadata"]["ownerReferences"][0]["uid"] = "another".into();
+    let beside_a_foreign_set = [paused, set.clone()];
+
+    let mut deleted = deployment(4, "one");
+    deleted["metadata"]["deletionTimestamp"] = json!(now());
+    set["metadata"]["ownerReferences"] = json!([]);
+    let beside_its_orphan = [deleted, set];
+
+    for objects in [beside_a_foreign_set, beside_its_orphan] {
+        let mut cluster = Cluster::default().with(objects);
+        assert_eq!(settle(&mut cluster, 101), [""; 0]);
+        let deployment = cluster.deployments.get(&Key::new("a", "web")).unwrap();
+        assert_eq!(deployment.status.as_ref().unwrap().collision_count, None);
+    }
+}
+
+#[test]
 fn zero_terminating_replicas_are_reported() {
     let (cluster, _) = with_set();
     let deployment = cluster.deployments.iter().next().unwrap();
