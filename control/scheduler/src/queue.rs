@@ -41,6 +41,8 @@ struct Entry {
     added_at: Timestamp,
     popped_at: Timestamp,
     failures: u32,
+    /// The failures since the pod last preempted others. Each doubles its backoff.
+    backoffs: u32,
     backoff_until: Timestamp,
     state: State,
 }
@@ -114,6 +116,7 @@ impl PendingQueue {
             added_at: now,
             popped_at: now,
             failures: 0,
+            backoffs: 0,
             backoff_until: now,
             state,
         };
@@ -229,6 +232,15 @@ impl PendingQueue {
         }
     }
 
+    /// Like [`Self::unschedulable`], for a pod whose victims are leaving. Its backoff starts again,
+    /// or the room that they free would stay empty for as long as the pod has last waited.
+    pub(crate) fn has_preempted(&mut self, key: &Key, cycle: u64, now: Timestamp) {
+        if let Some(entry) = self.entries.get_mut(key) {
+            entry.backoffs = 0;
+        }
+        self.unschedulable(key, cycle, now);
+    }
+
     /// Marks a pod whose claims are missing or not bound yet. It continues without a backoff once
     /// [`Self::claims_changed`] accepts it, because nothing else can help.
     pub(crate) fn incomplete(&mut self, key: &Key, now: Timestamp) {
@@ -333,9 +345,10 @@ impl PendingQueue {
     fn back_off(&mut self, key: &Key, now: Timestamp) {
         if let Some(entry) = self.entries.get_mut(key) {
             let delay =
-                Backoff::new(limits::BACKOFF_FIRST, limits::BACKOFF_MAX).delay(entry.failures);
+                Backoff::new(limits::BACKOFF_FIRST, limits::BACKOFF_MAX).delay(entry.backoffs);
             entry.backoff_until = now + delay;
             entry.failures += 1;
+            entry.backoffs += 1;
         }
     }
 
@@ -438,6 +451,22 @@ mod tests {
         );
         assert_eq!(queue.next_timer(), Some(at(62)));
         assert_eq!(queue.pop(at(62)), Some(key("a")));
+    }
+
+    #[test]
+    fn a_pod_that_has_preempted_others_has_the_shortest_backoff_again() {
+        let mut queue = PendingQueue::default();
+        add(&mut queue, "a", 0);
+        for minute in 0..5 {
+            let popped = queue.pop(at(60 * minute)).unwrap();
+            queue.failed(&popped, at(60 * minute));
+        }
+
+        let popped = queue.pop(at(300)).unwrap();
+        queue.has_preempted(&popped, queue.cycle(), at(300));
+        queue.cluster_changed(at(300));
+        assert_eq!(queue.next_timer(), Some(at(301)));
+        assert_eq!(queue.attempt(&popped).unwrap().number, 7);
     }
 
     #[test]

@@ -106,7 +106,7 @@ impl Driver {
         }
 
         if is_complete {
-            self.queue.unschedulable(&key, cycle, now)
+            self.queue.has_preempted(&key, cycle, now)
         } else {
             self.queue.failed(&key, now)
         }
