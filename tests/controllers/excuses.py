@@ -67,12 +67,12 @@ def order_of_nodes(step: Step) -> list[Difference]:
 
 def unready_below_partition(step: Step) -> list[Difference]:
     """Kontiki has gone on updating the pods from the partition on, with at most one of them unready."""
-    partitions = re.findall(r"'partition': (\d+)", " ".join(step.said()))
-    if not partitions or '"Parallel"' not in json.dumps(step.told):
+    partition = parallel_partition(step)
+    if partition is None:
         return []
 
     pods = sorted(of_kind(step.ours, "Pod"), key=ordinal)
-    below, above = pods[: int(partitions[-1])], pods[int(partitions[-1]) :]
+    below, above = pods[:partition], pods[partition:]
     theirs = sorted(of_kind(step.theirs, "Pod"), key=ordinal)
     if list(map(identity, theirs)) != list(map(identity, pods)) or not unready(below) or len(unready(above)) > 1:
         return []
@@ -81,6 +81,26 @@ def unready_below_partition(step: Step) -> list[Difference]:
     updated = {ordinal(pod) for pod in above if pod[1].get("revision") == stateful_set.get("updateRevision")}
     replaced = [it for it in step.found() if it.kind() == "Pod" and ordinal(it) in updated]
     return [it for it in step.found() if it in replaced or (replaced and counts_pods(it, step))]
+
+
+def refused_above_partition(step: Step) -> list[Difference]:
+    """Kontiki has gone on updating too, but a webhook refuses the successor of the highest outdated pod."""
+    partition = parallel_partition(step)
+    if partition is None or step.said()[-2:-1] != ["a webhook refuses pods"]:
+        return []
+
+    pods = sorted(of_kind(step.theirs, "Pod"), key=ordinal)
+    (_, stateful_set), *_ = of_kind(step.theirs, "StatefulSet")
+    outdated = [title for title, facts in pods[partition:] if facts.get("revision") != stateful_set["updateRevision"]]
+    gone = [it for it in step.found() if it.title in outdated[-1:] and it.fact == "exists"]
+    if not gone or not unready(pods[:partition]) or unready(pods[partition:]):
+        return []
+
+    def is_one_less(it: Difference) -> bool:
+        is_count = it.fact == "replicas" or re.fullmatch(POD_COUNTS.get(it.kind(), ""), it.fact)
+        return bool(is_count) and isinstance(it.theirs, int) and (it.ours or 0) == it.theirs - 1
+
+    return [it for it in step.found() if it in gone or is_one_less(it)]
 
 
 def supposed_cycle(step: Step) -> list[Difference]:
@@ -181,6 +201,7 @@ EXCUSES: dict[str, Callable[[Step], list[Difference]]] = {
     "open: the order in which a DaemonSet updates nodes": order_of_nodes,
     "open: which pod a ReplicaSet loses that has just grown": reversed_scaling,
     "1.38: an unready pod below the partition does not stop a parallel update": unready_below_partition,
+    "1.38: the same, while a webhook refuses the updated pod": refused_above_partition,
     "deliberate: Kubernetes has cleared blockOwnerDeletion, although there is no cycle": supposed_cycle,
     "deliberate: in Kubernetes, a Job's failed pod holds up the deletion of its namespace": held_failure,
     "deliberate: Kubernetes forgets the failures of an index whose pod the Job has stopped": remembered_failure,
@@ -192,6 +213,12 @@ def excuse(step: Step) -> str | None:
     """Names the excuse that covers every difference of the step."""
     found = step.found()
     return next((name for name, covered in EXCUSES.items() if found and covered(step) == found), None)
+
+
+def parallel_partition(step: Step) -> int | None:
+    """The partition, if the story is about a StatefulSet with parallel pod management that has one."""
+    partitions = re.findall(r"'partition': (\d+)", " ".join(step.said()))
+    return int(partitions[-1]) if partitions and '"Parallel"' in json.dumps(step.told) else None
 
 
 def of_kind(state: State, kind: str) -> State:

@@ -53,6 +53,20 @@ class Excuses(unittest.TestCase):
         orphaned = {"Pod of 2 #2": {"revision": "2", "owners": ["unseen StatefulSet"]}}
         self.check("unready_below_partition", case, all_lost, two_unready, updated_below, miscounted, orphaned)
 
+    def test_a_parallel_update_may_remove_one_pod_whose_successor_is_refused(self):
+        def state(count):
+            pods = {f"Pod of 1 #{at}": {"revision": "1"} | (READY if at else {}) for at in range(count)}
+            return pods | {"StatefulSet web": {"updateRevision": "2", "replicas": count}}
+
+        said = ["set {'partition': 1}", "a webhook refuses pods", "edit"]
+        case = step("StatefulSet", said, state(3), state(2), spec="Parallel")
+        another_lost = {"Pod of 1 #1": None, "Pod of 1 #2": {"revision": "1"} | READY}
+        miscounted = {"StatefulSet web": {"updateRevision": "2", "replicas": 1}}
+        self.check("refused_above_partition", case, {"Pod of 1 #1": None}, another_lost, miscounted)
+
+        without_webhook = step("StatefulSet", [said[0], said[2]], state(3), state(2), spec="Parallel")
+        self.assertIsNone(excuse(without_webhook({})))
+
     def test_owners_may_wait_where_kubernetes_supposes_a_cycle(self):
         other = {"ConfigMap other": {}}
         before = other | {"ConfigMap a": {}, "ConfigMap b": owned_by("a"), "ConfigMap c": owned_by("b") | WAITS}
