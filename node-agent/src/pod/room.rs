@@ -1,13 +1,18 @@
 //! What pods request of the node, what it has granted them, and what it lacks for more.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
 
 use super::allocation::Allocation;
-use crate::spec::resources::{Allocatable, ephemeral_storage, pod_amounts};
+use super::status::RESIZE_PENDING;
+use crate::eviction::priority;
+use crate::runtime::plan::QosClass;
+use crate::spec::resources::{Allocatable, ephemeral_storage, pod_amounts, qos_class};
 use crate::spec::{huge_pages, spec_of};
 
 /// A resource that pods request. The variants are in the order in which a kubelet reports them.
@@ -49,6 +54,32 @@ pub(crate) struct DeferredResize {
     /// The pod with the resources that it asks for.
     pub wanted: Arc<Pod>,
     pub reason: String,
+}
+
+/// Deferred resizes are retried in this order, as by a kubelet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    is_growing: bool,
+    priority: Reverse<i32>,
+    is_guaranteed: Reverse<bool>,
+    pending_since: Timestamp,
+}
+
+impl DeferredResize {
+    pub(crate) fn rank(&self, granted: &Room) -> Rank {
+        // The time is read from the pod's status, so that it outlasts a restart of the agent.
+        let pod = &self.wanted;
+        let conditions = pod.status.iter().flat_map(|status| &status.conditions);
+        let pending = conditions.flatten().find(|it| it.type_ == RESIZE_PENDING);
+        let since = pending.and_then(|it| it.last_transition_time.as_ref());
+
+        Rank {
+            is_growing: Room::of_pod(pod).exceeds(granted),
+            priority: Reverse(priority(pod)),
+            is_guaranteed: Reverse(qos_class(spec_of(pod)) == QosClass::Guaranteed),
+            pending_since: since.map_or(Timestamp::MAX, |time| time.0),
+        }
+    }
 }
 
 impl Resource {
@@ -249,6 +280,34 @@ pub(super) mod tests {
         let grant = Grant::new(pod("cpu", "500m"));
         let shortages = grant.room.shortages(&[&grant; 4], &node());
         assert_eq!(shortages[0].resource.reason(), "OutOfpods");
+    }
+
+    #[test]
+    fn deferred_resizes_are_ranked_by_growth_priority_class_and_age() {
+        let granted = Room::of_pod(&pod("cpu", "1"));
+        let rank = |amounts, priority: i32, second: Option<u8>| {
+            let resources = json!({"requests": amounts, "limits": amounts});
+            let spec = json!({"priority": priority, "containers": [{"name": "c", "resources": resources}]});
+            let since = second.map(|second| format!("2026-01-01T00:00:0{second}Z"));
+            let pending =
+                json!({"type": "PodResizePending", "status": "True", "lastTransitionTime": since});
+            let pod = json!({"spec": spec, "status": {"conditions": [pending]}});
+            let resize = DeferredResize {
+                wanted: Arc::new(from_value(pod).unwrap()),
+                reason: String::new(),
+            };
+            resize.rank(&granted)
+        };
+
+        let ranks = [
+            rank(json!({"cpu": "500m"}), 0, Some(5)),
+            rank(json!({"cpu": "2"}), 1000, Some(4)),
+            rank(json!({"cpu": "2", "memory": "1"}), 0, Some(3)),
+            rank(json!({"cpu": "2"}), 0, Some(1)),
+            rank(json!({"cpu": "2"}), 0, Some(2)),
+            rank(json!({"cpu": "2"}), 0, None),
+        ];
+        assert!(ranks.is_sorted_by(|a, b| a < b), "{ranks:#?}");
     }
 
     #[test]

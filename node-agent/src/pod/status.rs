@@ -23,7 +23,7 @@ use crate::volume::read_only;
 pub(crate) const ID_SCHEME: &str = "kontiki://";
 
 const RESTARTING_ALL: &str = "AllContainersRestarting";
-const RESIZE_PENDING: &str = "PodResizePending";
+pub(super) const RESIZE_PENDING: &str = "PodResizePending";
 const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 /// Conditions that this agent removes once they are over.
 pub(super) const TRANSIENT: [&str; 3] = [RESIZE_PENDING, RESIZE_IN_PROGRESS, RESTARTING_ALL];

@@ -5,7 +5,6 @@
 
 #![allow(clippy::disallowed_methods)]
 
-use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -25,7 +24,7 @@ use super::label_check::LabelCheck;
 use super::worker::{Message, Worker};
 use super::{leftovers, quarantine};
 use crate::client::watch::watch_all;
-use crate::eviction::{Order, Stopped, is_static, priority, set_static};
+use crate::eviction::{Order, Stopped, is_static, set_static};
 use crate::io::clock;
 use crate::io::machine::HUGE_PAGE_POOLS;
 use crate::limits::POD_QUEUE_LEN;
@@ -35,9 +34,7 @@ use crate::pod::allocation::Allocation;
 use crate::pod::machine::{Input, Machine, Restored};
 use crate::pod::room::{Grant, Room};
 use crate::runtime::RuntimeEvent;
-use crate::runtime::plan::QosClass;
-use crate::spec::resources::qos_class;
-use crate::spec::{is_terminal, spec_of};
+use crate::spec::is_terminal;
 use crate::supervision::{Panic, contain_async};
 
 struct Handle {
@@ -398,19 +395,17 @@ impl Pods {
         }
     }
 
-    /// Tries again what had to wait for room, the most important pods first.
+    /// Tries again what had to wait for room.
     async fn retry_resizes(&mut self) {
         let deferred = |(uid, handle): (&String, &Handle)| {
-            let resize = handle.grant.as_ref()?.deferred.as_ref()?;
-            Some((uid.clone(), resize.wanted.clone()))
+            let grant = handle.grant.as_ref()?;
+            let resize = grant.deferred.as_ref()?;
+            Some((resize.rank(&grant.room), uid.clone(), resize.wanted.clone()))
         };
         let mut waiting: Vec<_> = self.workers.iter().filter_map(deferred).collect();
-        waiting.sort_by_key(|(_, pod)| {
-            let is_guaranteed = qos_class(spec_of(pod)) == QosClass::Guaranteed;
-            Reverse((priority(pod), is_guaranteed))
-        });
+        waiting.sort_by_key(|(rank, ..)| *rank);
 
-        for (uid, pod) in waiting {
+        for (_, uid, pod) in waiting {
             self.update(&uid, pod).await;
         }
     }
