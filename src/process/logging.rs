@@ -33,8 +33,9 @@ pub use self::rotation::LogFile;
 /// Default filter for libraries; `KONTIKI_LOG` overrides it. openraft logs every step at `info`.
 /// It also logs a change of membership that meets a new leader as an error, which the store retries.
 /// kube's client warns with the whole body of an answer that it cannot parse, which may be a list
-/// of Secrets, and logs each failed request without its server or cause.
-const QUIET_LIBRARIES: &str = "openraft=error,openraft::raft::api::management=off,h2=warn,hyper=warn,rustls=warn,tower=warn,\
+/// of Secrets, and logs each failed request without its server or cause. h2 warns of each stray
+/// frame, with which one connection without credentials could fill the log.
+const QUIET_LIBRARIES: &str = "openraft=error,openraft::raft::api::management=off,h2=error,hyper=warn,rustls=warn,tower=warn,\
      kube=warn,kube_client::client=off";
 
 const FATAL_LEVELS: [&str; 3] = ["dpanic", "panic", "fatal"];

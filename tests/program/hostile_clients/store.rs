@@ -10,6 +10,7 @@ use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
@@ -311,4 +312,30 @@ async fn rapid_resets_do_not_slow_others() {
     println!("{} MB more", grown >> 20);
 
     assert!(grown < GROWTH_BYTES, "{grown} bytes more");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stray_frames_do_not_fill_a_stores_log() {
+    const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    const PING_ACK: &[u8] = b"\0\0\x08\x06\x01\0\0\0\0anything";
+    const PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0the last";
+    const FRAMES: usize = 1000;
+
+    let mut store = StoreCluster::single(Command::new(KONTIKI).arg("store"));
+    store.await_ready(0).await;
+    let address = store.client_url(0).replace("http://", "");
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let frames = [PREFACE_AND_SETTINGS, &PING_ACK.repeat(FRAMES), PING].concat();
+    stream.write_all(&frames).await.unwrap();
+
+    // The answer to the last frame shows that the store has read the others.
+    let mut answer = Vec::new();
+    while !answer.ends_with(b"the last") {
+        answer.push(stream.read_u8().await.unwrap());
+    }
+    drop(stream);
+
+    store.process(0).terminate(6 * PROMPT);
+    let lines = store.logged(0).lines().count();
+    assert!(lines < FRAMES / 10, "the log has {lines} lines");
 }
