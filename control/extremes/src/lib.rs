@@ -49,9 +49,8 @@ const CHANGES_PER_ROUND: usize = 12;
 /// # Panics
 /// If a kind has no example.
 pub fn examples() -> Vec<(&'static Kind, Value)> {
-    let text = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/examples.yaml"))
-        .expect("the examples exist");
-    let all = kontiki_schema::strict::plain_yaml(&text).expect("the examples are YAML");
+    let text = include_bytes!("../examples.yaml");
+    let all = kontiki_schema::strict::plain_yaml(text).expect("the examples are YAML");
 
     let example = |kind: &Kind| {
         let found = all

@@ -101,7 +101,7 @@ fn a_bad_file_is_named_with_its_flaw() {
 // xtask: guard
 #[test]
 fn histories_of_version_1_keep_their_verdicts() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/program/verify/version-1");
+    let dir = std::path::absolute("tests/program/verify/version-1").unwrap();
 
     verify(&dir, &["--check=round-1-store.json"]).assert(1, "#64 was answered at r24");
     verify(&dir, &["--check=round-2-api.json"]).assert(0, "\npassed\n");

@@ -12,10 +12,8 @@ use serde_json::Value;
 use super::api::{self, Api, Request};
 use super::node;
 
-const GENERATOR: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../tests/controllers/stories.py"
-);
+/// Relative to the package, where tests run. Clones that share a target directory share this build.
+const GENERATOR: &str = "../../tests/controllers/stories.py";
 /// Stories from one run of the generator.
 const BATCH: u16 = 200;
 
