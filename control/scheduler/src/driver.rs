@@ -318,6 +318,12 @@ impl Driver {
     }
 
     fn assume_on(&mut self, pod: &Arc<Pod>, node: &str) {
+        self.leave_nomination(pod, node);
+        self.view.place(pod, node);
+    }
+
+    /// Retries other pods if this one goes to another node than it was nominated for.
+    fn leave_nomination(&mut self, pod: &Pod, node: &str) {
         if self
             .view
             .nomination(&pod.key())
@@ -326,8 +332,6 @@ impl Driver {
             // The room that was kept for the pod is free.
             self.queue.cluster_changed(self.clock.now());
         }
-
-        self.view.place(pod, node);
     }
 
     /// Has the controllers bind the claims that wait for the pod, and then binds the pod.

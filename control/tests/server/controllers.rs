@@ -6,6 +6,7 @@
 mod devices;
 mod fake_node;
 mod policies;
+mod preemption;
 mod test_cluster;
 
 use k8s_openapi::api::batch::v1::Job;

@@ -34,6 +34,7 @@ impl Driver {
         cycle: u64,
     ) {
         self.clear_lower_nominations(pod, &node);
+        self.leave_nomination(pod, &node);
         self.view.nominate(pod, &node);
 
         let now = self.clock.now();
@@ -112,13 +113,18 @@ impl Driver {
         }
     }
 
-    /// Less important pods that wait for the node have to look for another one.
+    /// Less important pods that wait for the node have to look for room again.
     fn clear_lower_nominations(&mut self, pod: &Pod, node: &str) {
         let lower = self
             .view
             .nominated_for(node)
             .filter(|placed| priority(&placed.pod) < priority(pod));
         let keys: Vec<Key> = lower.map(|placed| placed.pod.key()).collect();
+        if !keys.is_empty() {
+            // Nothing else would retry them before the victims are gone.
+            self.queue.cluster_changed(self.clock.now());
+        }
+
         for key in keys {
             self.view.forget_nomination(&key);
             if let Some(current) = self.pods.get(&key).cloned() {
