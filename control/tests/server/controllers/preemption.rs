@@ -1,16 +1,19 @@
 //! Preemptors that compete while their victims terminate. The node has no agent, so no victim ends.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kontiki_eventually::eventually;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
-use super::pods;
 use super::test_cluster::TestCluster;
+use super::{pods, reasons};
 
 #[tokio::test]
 async fn a_pod_that_loses_its_nomination_preempts_another_victim() {
-    let cluster = TestCluster::start(|_| {}).await;
+    // The taint of a silent node would retry all pods.
+    let cluster = TestCluster::start(|config| config.node_grace = Duration::from_hours(1)).await;
     let room = json!({"cpu": "2", "pods": "10"});
     let status = json!({"capacity": room, "allocatable": room});
     let node = json!({"metadata": {"name": "n1"}, "status": status});
@@ -21,6 +24,10 @@ async fn a_pod_that_loses_its_nomination_preempts_another_victim() {
     }
 
     create(&cluster, "high", Some("system-cluster-critical")).await;
+    eventually("the preemption is complete", async || {
+        reasons(&cluster).await.iter().any(|it| it == "Preempted")
+    })
+    .await;
     await_victims(&cluster, 1).await;
 
     // A new label causes one more attempt, after which the pod waits for a change of the cluster.
