@@ -24,7 +24,8 @@ use tokio::time::{sleep, timeout};
 
 /// Longer than a server waits for its store, so that the client gets the server's verdict.
 const PATIENT: Duration = Duration::from_secs(20);
-/// For all reads, and for the writes of one client per server, which the server has to abandon.
+/// For each read or page, and for the writes of one client per server, which the server has to
+/// abandon.
 const IMPATIENT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A cluster that takes longer to serve has failed.
@@ -93,7 +94,17 @@ impl Server for Connection {
         &self,
         request: http::Request<Vec<u8>>,
     ) -> Result<http::Response<Self::Body>, Self::Error> {
-        self.0.send(request.map(Into::into)).await
+        let query = request.uri().query().unwrap_or_default();
+        let is_page = query.starts_with("limit=");
+        let sending = self.0.send(request.map(Into::into));
+        if !is_page {
+            return sending.await;
+        }
+
+        // With one limit for all its pages, hardly any list would end on a busy cluster.
+        timeout(IMPATIENT, sending)
+            .await
+            .map_err(|elapsed| kube::Error::Service(elapsed.into()))?
     }
 }
 
@@ -291,7 +302,8 @@ impl Shared {
         let server = client % self.servers;
         while !self.stopping.load(Ordering::Relaxed) {
             let request = workload.next_request();
-            let is_patient = request.is_write() && client >= self.servers;
+            let is_paged = matches!(request, Request::List(ListForm::Paged { .. }));
+            let is_patient = is_paged || (request.is_write() && client >= self.servers);
             let limit = if is_patient { PATIENT } else { IMPATIENT };
 
             let has_rival = can_be_rivalled(&request) && pace.random.random_bool(pace.rivalry);
