@@ -46,8 +46,6 @@ const CREDENTIALS: &[&str] = &[
 const TAILS: &[&str] = &[
     "", "", "", "", "\n", " \r\n\t", ",", "\0", "}", "[]", " null", "{\"a\":",
 ];
-/// On its first response, etcd discards what it has not read of the body, and it reads this much.
-const STREAM_BODY_SIZE_MAX: usize = 512;
 
 pub struct Requests {
     random: StdRng,
@@ -137,16 +135,18 @@ impl Requests {
     }
 
     fn stream(&mut self, route: &str, messages: Vec<Fields>) -> Request {
-        let messages: Vec<_> = messages.into_iter().map(Value::Message).collect();
-        loop {
-            let texts: Vec<_> = messages
-                .iter()
-                .map(|message| spell(message, self.random.random(), None))
-                .collect();
-            let body = texts.join(self.pick(&["", "\n", " \r\n"])) + self.pick(TAILS);
-            if body.len() <= STREAM_BODY_SIZE_MAX {
-                return self.request(route, &body);
-            }
+        let texts: Vec<_> = messages
+            .into_iter()
+            .map(|fields| spell(&Value::Message(fields), self.random.random(), None))
+            .collect();
+        let body = texts.join(self.pick(&["", "\n", " \r\n"])) + self.pick(TAILS);
+        let request = self.request(route, &body);
+
+        // On a connection that stays open, etcd's first response discards the unread messages.
+        if texts.len() > 1 {
+            request.with("Connection: close")
+        } else {
+            request
         }
     }
 
