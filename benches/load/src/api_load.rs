@@ -95,7 +95,7 @@ impl Server for Connection {
         request: http::Request<Vec<u8>>,
     ) -> Result<http::Response<Self::Body>, Self::Error> {
         let query = request.uri().query().unwrap_or_default();
-        let is_page = query.starts_with("limit=");
+        let is_page = query.split('&').any(|pair| pair.starts_with("limit="));
         let sending = self.0.send(request.map(Into::into));
         if !is_page {
             return sending.await;
