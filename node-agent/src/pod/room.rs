@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::jiff::Timestamp;
 
 use super::allocation::Allocation;
@@ -53,7 +53,8 @@ pub(crate) struct Grant {
 pub(crate) struct DeferredResize {
     /// The pod with the resources that it asks for.
     pub wanted: Arc<Pod>,
-    pub reason: String,
+    /// `None` until an agent has judged the resize.
+    pub reason: Option<String>,
 }
 
 /// Deferred resizes are retried in this order, as by a kubelet.
@@ -69,9 +70,7 @@ impl DeferredResize {
     pub(crate) fn rank(&self, granted: &Room) -> Rank {
         // The time is read from the pod's status, so that it outlasts a restart of the agent.
         let pod = &self.wanted;
-        let conditions = pod.status.iter().flat_map(|status| &status.conditions);
-        let pending = conditions.flatten().find(|it| it.type_ == RESIZE_PENDING);
-        let since = pending.and_then(|it| it.last_transition_time.as_ref());
+        let since = pending_condition(pod).and_then(|it| it.last_transition_time.as_ref());
 
         Rank {
             is_growing: Room::of_pod(pod).exceeds(granted),
@@ -80,6 +79,11 @@ impl DeferredResize {
             pending_since: since.map_or(Timestamp::MAX, |time| time.0),
         }
     }
+}
+
+fn pending_condition(pod: &Pod) -> Option<&PodCondition> {
+    let conditions = pod.status.iter().flat_map(|status| &status.conditions);
+    conditions.flatten().find(|it| it.type_ == RESIZE_PENDING)
 }
 
 impl Resource {
@@ -217,18 +221,26 @@ impl Grant {
 
         match wanted.room.shortages(others, node).first() {
             None => wanted,
-            Some(shortage) => Self {
-                deferred: Some(DeferredResize {
-                    wanted: pod.clone(),
-                    reason: shortage.to_string(),
-                }),
-                ..Self::new(granted.apply(pod))
-            },
+            Some(shortage) => self.deferring(pod, Some(shortage.to_string())),
+        }
+    }
+
+    /// Defers a resize without judging it, for the reason that an earlier agent has reported.
+    pub(crate) fn postponed(&self, pod: Arc<Pod>) -> Self {
+        let reason = pending_condition(&pod).and_then(|it| it.message.clone());
+        self.deferring(pod, reason)
+    }
+
+    fn deferring(&self, wanted: Arc<Pod>, reason: Option<String>) -> Self {
+        let pod = Allocation::of(&self.pod).apply(wanted.clone());
+        Self {
+            deferred: Some(DeferredResize { wanted, reason }),
+            ..Self::new(pod)
         }
     }
 
     pub(crate) fn why_deferred(&self) -> Option<String> {
-        self.deferred.as_ref().map(|resize| resize.reason.clone())
+        self.deferred.as_ref()?.reason.clone()
     }
 }
 
@@ -294,7 +306,7 @@ pub(super) mod tests {
             let pod = json!({"spec": spec, "status": {"conditions": [pending]}});
             let resize = DeferredResize {
                 wanted: Arc::new(from_value(pod).unwrap()),
-                reason: String::new(),
+                reason: None,
             };
             resize.rank(&granted)
         };

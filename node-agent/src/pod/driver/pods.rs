@@ -314,8 +314,12 @@ impl Pods {
         restored.containers.extend(traces.starts);
         restored.log_attempts = traces.log_attempts;
 
-        self.spawn(uid, allocation.apply(pod.clone()), admitted);
+        let mut grant = Grant::new(allocation.apply(pod.clone()));
         // A resize arrived, or was still waiting, while no agent ran.
+        if is_resized {
+            grant = grant.postponed(pod.clone());
+        }
+        self.spawn(uid, grant, admitted);
         if is_resized {
             self.update(uid, pod).await;
         }
@@ -380,7 +384,13 @@ impl Pods {
     /// Passes on a changed pod, with the resources that the node can give it.
     async fn update(&mut self, uid: &str, pod: Arc<Pod>) {
         let old = self.grant(uid).filter(|_| !is_terminal(&pod));
-        let new = old.map(|old| old.updated(pod.clone(), &self.grants_except(uid), &self.capacity));
+        let new = old.map(|old| {
+            // Only the complete list tells how much room is free.
+            if !self.is_listed && Room::of_pod(&pod).exceeds(&old.room) {
+                return old.postponed(pod.clone());
+            }
+            old.updated(pod.clone(), &self.grants_except(uid), &self.capacity)
+        });
         let before = old.and_then(Grant::why_deferred);
         let after = new.as_ref().and_then(Grant::why_deferred);
 
@@ -410,7 +420,8 @@ impl Pods {
         }
     }
 
-    fn spawn(&mut self, uid: &str, pod: Arc<Pod>, admitted: Result<Vec<Victim>, Rejection>) {
+    fn spawn(&mut self, uid: &str, grant: Grant, admitted: Result<Vec<Victim>, Rejection>) {
+        let pod = grant.pod.clone();
         let now = Timestamp::now();
         let mut restored = self.restored.remove(uid).unwrap_or_default();
         // Pods on the host network have the node's addresses.
@@ -419,9 +430,14 @@ impl Pods {
         }
 
         let needs_room = admitted.is_ok() && !is_terminal(&pod);
-        let grant = needs_room.then(|| Grant::new(pod.clone()));
+        let grant = needs_room.then_some(grant);
         let mut machine = Machine::new(pod.clone(), now);
         machine.restore(&restored, now);
+        // A first status without the condition would look like a finished resize.
+        if let Some(reason) = grant.as_ref().and_then(Grant::why_deferred) {
+            machine.handle(Input::ResizeDeferred(Some(reason)), now);
+        }
+
         let victims = admitted.unwrap_or_else(|(reason, message)| {
             machine.handle(Input::Rejected { reason, message }, now);
             Vec::new()
@@ -468,6 +484,7 @@ impl Pods {
             return;
         }
         self.is_listed = true;
+        self.retry_resizes().await;
         self.context.pod_table.complete();
         self.context.pod_rules.tell(OwnPod::Recovered).await;
         self.remove_orphans().await;

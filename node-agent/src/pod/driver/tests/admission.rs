@@ -137,6 +137,33 @@ async fn a_restarted_agent_counts_the_admitted_pods_before_new_ones() {
     agent.fakes.wait_for("requested: 2000, used: 3000").await;
 }
 
+/// A pod that an earlier agent has given no cores, and whose resize waits since that second.
+fn waiting_for_cores(name: &str, cores: u8, second: u8) -> Pod {
+    let since = format!("2026-01-01T00:00:0{second}Z");
+    let pending = json!({"type": "PodResizePending", "status": "True", "message": "no room", "lastTransitionTime": since});
+    let container = json!({"name": name, "image": "a:1", "imageID": "", "ready": true, "restartCount": 0, "resources": {"requests": {"cpu": "0"}}});
+    let status =
+        json!({"startTime": since, "conditions": [pending], "containerStatuses": [container]});
+
+    let mut pod = with_cores(name, cores);
+    pod.status = serde_json::from_value(status).unwrap();
+    pod
+}
+
+#[tokio::test]
+async fn a_restarted_agent_counts_all_pods_before_it_grants_resizes_by_age() {
+    let mut admitted = with_cores("admitted", 1);
+    admitted.status = serde_json::from_value(json!({"startTime": "2026-01-01T00:00:00Z"})).unwrap();
+    let too_large = waiting_for_cores("too-large", 4, 1);
+    let younger = waiting_for_cores("younger", 3, 3);
+    let older = waiting_for_cores("older", 2, 2);
+
+    let agent = Agent::start(&[too_large, younger, older, admitted]).await;
+
+    agent.fakes.wait_for("requested: 4000, used: 1000").await;
+    agent.fakes.wait_for("requested: 3000, used: 3000").await;
+}
+
 #[tokio::test]
 async fn a_node_that_shuts_down_admits_nothing() {
     let mut agent = Agent::start(&[]).await;
