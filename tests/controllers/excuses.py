@@ -83,24 +83,37 @@ def unready_below_partition(step: Step) -> list[Difference]:
     return [it for it in step.found() if it in replaced or (replaced and counts_pods(it, step))]
 
 
-def refused_above_partition(step: Step) -> list[Difference]:
-    """Kontiki has gone on updating too, but a webhook refuses the successor of the highest outdated pod."""
+def stalled_above_partition(step: Step) -> list[Difference]:
+    """Kontiki has gone on updating too, but the highest outdated pod hangs, or a webhook refuses its successor."""
     partition = parallel_partition(step)
-    if partition is None or step.said()[-2:-1] != ["a webhook refuses pods"]:
+    if partition is None:
         return []
 
     pods = sorted(of_kind(step.theirs, "Pod"), key=ordinal)
     (_, stateful_set), *_ = of_kind(step.theirs, "StatefulSet")
     outdated = [title for title, facts in pods[partition:] if facts.get("revision") != stateful_set["updateRevision"]]
-    gone = [it for it in step.found() if it.title in outdated[-1:] and it.fact == "exists"]
-    if not gone or not unready(pods[:partition]) or unready(pods[partition:]):
+    if not outdated or not unready(pods[:partition]) or unready(pods[partition:]):
         return []
 
-    def is_one_less(it: Difference) -> bool:
+    highest = outdated[-1]
+    if "pods will hang when they are deleted" in step.said():
+        stall = Difference(highest, "deleting", None, True)
+    elif step.said()[-2:-1] == ["a webhook refuses pods"]:
+        stall = Difference(highest, "exists", True, False)
+    else:
+        return []
+
+    def others(endpoints: list | None) -> list:
+        return [endpoint for endpoint in endpoints or [] if endpoint[0] != highest]
+
+    def follows(it: Difference) -> bool:
+        if it.kind() in ["Endpoints", "EndpointSlice"] and re.fullmatch(POD_COUNTS[it.kind()], it.fact):
+            return others(it.ours) == others(it.theirs)
         is_count = it.fact == "replicas" or re.fullmatch(POD_COUNTS.get(it.kind(), ""), it.fact)
         return bool(is_count) and isinstance(it.theirs, int) and (it.ours or 0) == it.theirs - 1
 
-    return [it for it in step.found() if it in gone or is_one_less(it)]
+    found = step.found()
+    return [it for it in found if it == stall or follows(it)] if stall in found else []
 
 
 def supposed_cycle(step: Step) -> list[Difference]:
@@ -201,7 +214,7 @@ EXCUSES: dict[str, Callable[[Step], list[Difference]]] = {
     "open: the order in which a DaemonSet updates nodes": order_of_nodes,
     "open: which pod a ReplicaSet loses that has just grown": reversed_scaling,
     "1.38: an unready pod below the partition does not stop a parallel update": unready_below_partition,
-    "1.38: the same, while a webhook refuses the updated pod": refused_above_partition,
+    "1.38: the same, while the old pod hangs or the updated one is refused": stalled_above_partition,
     "deliberate: Kubernetes has cleared blockOwnerDeletion, although there is no cycle": supposed_cycle,
     "deliberate: in Kubernetes, a Job's failed pod holds up the deletion of its namespace": held_failure,
     "deliberate: Kubernetes forgets the failures of an index whose pod the Job has stopped": remembered_failure,

@@ -62,10 +62,24 @@ class Excuses(unittest.TestCase):
         case = step("StatefulSet", said, state(3), state(2), spec="Parallel")
         another_lost = {"Pod of 1 #1": None, "Pod of 1 #2": {"revision": "1"} | READY}
         miscounted = {"StatefulSet web": {"updateRevision": "2", "replicas": 1}}
-        self.check("refused_above_partition", case, {"Pod of 1 #1": None}, another_lost, miscounted)
+        self.check("stalled_above_partition", case, {"Pod of 1 #1": None}, another_lost, miscounted)
 
         without_webhook = step("StatefulSet", [said[0], said[2]], state(3), state(2), spec="Parallel")
         self.assertIsNone(excuse(without_webhook({})))
+
+    def test_a_parallel_update_may_delete_one_pod_that_hangs(self):
+        def state(*deleted):
+            pods = {f"Pod of 1 #{at}": {"revision": "1"} | (READY if at else {}) for at in range(3)}
+            pods |= {title: pods[title] | {"deleting": True} for title in deleted}
+            endpoints = [[title, "terminating" if title in deleted else "ready"] for title in pods]
+            counts = {"updateRevision": "2", "currentReplicas": 3 - len(deleted)}
+            return pods | {"StatefulSet web": counts, "EndpointSlice": {"endpoints": endpoints}}
+
+        said = ["set {'partition': 1}", "pods will hang when they are deleted", "edit"]
+        case = step("StatefulSet", said, state(), state("Pod of 1 #2"), spec="Parallel")
+        wrong_endpoint = {"EndpointSlice": state("Pod of 1 #1")["EndpointSlice"]}
+        faults = [state("Pod of 1 #1"), state("Pod of 1 #1", "Pod of 1 #2"), {"Pod of 1 #2": None}, wrong_endpoint]
+        self.check("stalled_above_partition", case, *faults)
 
     def test_owners_may_wait_where_kubernetes_supposes_a_cycle(self):
         other = {"ConfigMap other": {}}
