@@ -7,6 +7,10 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use crate::spec::all_containers;
+
+type ResourceList = BTreeMap<String, Quantity>;
+
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Allocation {
     /// `spec.resources`.
@@ -39,17 +43,13 @@ impl Allocation {
     }
 
     /// What a previous agent has reported that the pod and its containers have.
-    pub(crate) fn reported(pod: &Pod) -> Self {
+    pub(crate) fn actuated(pod: &Pod) -> Self {
         let mut allocation = Self::of(pod);
         let Some(status) = &pod.status else {
             return allocation;
         };
 
-        for status in [&status.init_container_statuses, &status.container_statuses]
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
+        for status in all_containers(status) {
             if let (Some(has), Some(resources)) = (
                 &status.resources,
                 allocation.containers.get_mut(&status.name),
@@ -62,6 +62,34 @@ impl Allocation {
         if let (Some(has), Some(own)) = (&status.resources, &mut allocation.pod) {
             take_reported(&mut own.requests, has.requests.as_ref());
             take_reported(&mut own.limits, has.limits.as_ref());
+        }
+        allocation
+    }
+
+    /// What a previous agent has reported as granted. During a resize, the pod does not have it yet.
+    pub(crate) fn granted(pod: &Pod) -> Self {
+        let wanted = Self::of(pod);
+        let mut allocation = Self::actuated(pod);
+        let Some(status) = &pod.status else {
+            return allocation;
+        };
+
+        for status in all_containers(status) {
+            if let Some(requests) = &status.allocated_resources
+                && let Some(resources) = allocation.containers.get_mut(&status.name)
+            {
+                complete_resize(resources, requests, &wanted.containers[&status.name]);
+            }
+        }
+
+        if let Some(total) = &status.allocated_resources
+            && let (Some(resources), Some(wanted)) = (&mut allocation.pod, &wanted.pod)
+        {
+            let mut requests = wanted.requests.clone();
+            take_reported(&mut requests, Some(total));
+            if let Some(requests) = requests {
+                complete_resize(resources, &requests, wanted);
+            }
         }
         allocation
     }
@@ -90,11 +118,34 @@ impl Allocation {
     }
 }
 
-/// The status also has the containers' sums of what the pod does not name, which are left out.
-fn take_reported(
-    own: &mut Option<BTreeMap<String, Quantity>>,
-    reported: Option<&BTreeMap<String, Quantity>>,
+/// Gives `resources` the `granted` requests, and the limits that belong to those.
+fn complete_resize(
+    resources: &mut ResourceRequirements,
+    granted: &ResourceList,
+    wanted: &ResourceRequirements,
 ) {
+    if resources.requests.as_ref() == Some(granted) {
+        return;
+    }
+    if wanted.requests.as_ref() == Some(granted) {
+        return resources.clone_from(wanted);
+    }
+
+    // The spec has changed again, and no status shows granted limits. Those that equal their
+    // requests follow them, which keeps a pod Guaranteed.
+    let before = resources.requests.replace(granted.clone());
+    let before = before.unwrap_or_default();
+    for (name, limit) in resources.limits.iter_mut().flatten() {
+        if let Some(request) = granted.get(name)
+            && before.get(name) == Some(limit)
+        {
+            limit.clone_from(request);
+        }
+    }
+}
+
+/// The status also has the containers' sums of what the pod does not name, which are left out.
+fn take_reported(own: &mut Option<ResourceList>, reported: Option<&ResourceList>) {
     let Some(own) = own else { return };
     for name in ["cpu", "memory"] {
         if own.remove(name).is_some() {
@@ -119,10 +170,43 @@ mod tests {
         let status = json!({"resources": {"requests": {"cpu": "1", "memory": "1Mi"}}});
         let pod: Arc<Pod> =
             Arc::new(serde_json::from_value(json!({"spec": spec, "status": status})).unwrap());
-        let granted = Allocation::reported(&pod).apply(pod.clone());
+        let granted = Allocation::granted(&pod).apply(pod.clone());
         assert_eq!(
             json!(granted)["spec"]["resources"],
             json!({"requests": {"cpu": "1"}, "limits": {}})
         );
+    }
+
+    #[test]
+    fn a_restarted_agent_finds_the_grant_of_an_unfinished_resize() {
+        let cores = |(request, limit): (u8, u8)| json!({"requests": {"cpu": request.to_string()}, "limits": {"cpu": limit.to_string()}});
+        // Each pair is a request and a limit. The status has only the request of the grant.
+        let cases = [
+            ("in progress", (1, 2), (3, 4), (3, 4)),
+            ("deferred", (1, 2), (1, 2), (3, 4)),
+            ("both, of a Guaranteed pod", (1, 1), (2, 2), (3, 3)),
+            ("both, of a Burstable pod", (1, 5), (2, 5), (3, 6)),
+            ("a shrink that is taken back", (3, 3), (1, 1), (3, 3)),
+        ];
+
+        for (case, actuated, granted, wanted) in cases {
+            let status = json!({
+                "name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 0,
+                "resources": cores(actuated), "allocatedResources": cores(granted)["requests"],
+            });
+            let of_container = json!({
+                "spec": {"containers": [{"name": "c", "resources": cores(wanted)}]},
+                "status": {"containerStatuses": [status]},
+            });
+            let of_pod = json!({
+                "spec": {"containers": [], "resources": cores(wanted)},
+                "status": status,
+            });
+
+            let found = |pod| Allocation::granted(&serde_json::from_value(pod).unwrap());
+            let container = json!(found(of_container).containers["c"]);
+            assert_eq!(container, cores(granted), "{case}");
+            assert_eq!(json!(found(of_pod).pod), cores(granted), "{case}");
+        }
     }
 }

@@ -55,6 +55,8 @@ pub(crate) struct DeferredResize {
     pub wanted: Arc<Pod>,
     /// `None` until an agent has judged the resize.
     pub reason: Option<String>,
+    /// It is above the turns of the resizes that were waiting when this one arrived.
+    turn: u64,
 }
 
 /// Deferred resizes are retried in this order, as by a kubelet.
@@ -64,6 +66,8 @@ pub(crate) struct Rank {
     priority: Reverse<i32>,
     is_guaranteed: Reverse<bool>,
     pending_since: Timestamp,
+    /// Decides within one second, since a status has no finer times.
+    turn: u64,
 }
 
 impl DeferredResize {
@@ -77,6 +81,7 @@ impl DeferredResize {
             priority: Reverse(priority(pod)),
             is_guaranteed: Reverse(qos_class(spec_of(pod)) == QosClass::Guaranteed),
             pending_since: since.map_or(Timestamp::MAX, |time| time.0),
+            turn: self.turn,
         }
     }
 }
@@ -221,22 +226,33 @@ impl Grant {
 
         match wanted.room.shortages(others, node).first() {
             None => wanted,
-            Some(shortage) => self.deferring(pod, Some(shortage.to_string())),
+            Some(shortage) => self.deferring(pod, Some(shortage.to_string()), others),
         }
     }
 
     /// Defers a resize without judging it, for the reason that an earlier agent has reported.
     pub(crate) fn postponed(&self, pod: Arc<Pod>) -> Self {
         let reason = pending_condition(&pod).and_then(|it| it.message.clone());
-        self.deferring(pod, reason)
+        self.deferring(pod, reason, &[])
     }
 
-    fn deferring(&self, wanted: Arc<Pod>, reason: Option<String>) -> Self {
+    fn deferring(&self, wanted: Arc<Pod>, reason: Option<String>, others: &[&Self]) -> Self {
         let pod = Allocation::of(&self.pod).apply(wanted.clone());
+        let last = others.iter().filter_map(|other| other.turn()).max();
+        let resize = DeferredResize {
+            wanted,
+            reason,
+            turn: self.turn().or(last.map(|last| last + 1)).unwrap_or(0),
+        };
+
         Self {
-            deferred: Some(DeferredResize { wanted, reason }),
+            deferred: Some(resize),
             ..Self::new(pod)
         }
+    }
+
+    fn turn(&self) -> Option<u64> {
+        self.deferred.as_ref().map(|resize| resize.turn)
     }
 
     pub(crate) fn why_deferred(&self) -> Option<String> {
@@ -307,6 +323,7 @@ pub(super) mod tests {
             let resize = DeferredResize {
                 wanted: Arc::new(from_value(pod).unwrap()),
                 reason: None,
+                turn: 0,
             };
             resize.rank(&granted)
         };
@@ -320,6 +337,20 @@ pub(super) mod tests {
             rank(json!({"cpu": "2"}), 0, None),
         ];
         assert!(ranks.is_sorted_by(|a, b| a < b), "{ranks:#?}");
+    }
+
+    #[test]
+    fn resizes_of_the_same_second_keep_their_order() {
+        let small = Grant::new(pod("cpu", "1"));
+        let defer =
+            |grant: &Grant, other: &Grant| grant.updated(pod("cpu", "2"), &[other], &node());
+        let rank = |grant: &Grant| grant.deferred.as_ref().unwrap().rank(&grant.room);
+
+        let first = defer(&small, &small);
+        let second = defer(&small, &first);
+        let first_again = defer(&first, &second);
+
+        assert!(rank(&first_again) < rank(&second));
     }
 
     #[test]

@@ -78,7 +78,10 @@ pub(crate) fn of(
         )
         .filter(|ips: &Vec<_>| !ips.is_empty()),
         start_time: Some(Time(machine.start_time)),
-        qos_class: Some(qos_class(machine.spec()).name().to_owned()),
+        // The class is immutable, whatever an unfinished resize has left in the spec.
+        qos_class: (machine.pod.status.as_ref())
+            .and_then(|stored| stored.qos_class.clone())
+            .or_else(|| Some(qos_class(machine.spec()).name().to_owned())),
         allocated_resources: reported_total(machine.spec()).requests,
         resources: Some(machine.total_resources())
             .filter(|total| *total != ResourceRequirements::default()),

@@ -291,19 +291,23 @@ impl Pods {
                 .await;
         }
 
-        // Admission runs once: a restart of the agent must not fail a running pod.
         let is_new = self.is_new(uid, &pod);
-        let admitted = if is_new && !is_terminal(&pod) {
-            self.admit(uid, &pod, node)
-        } else {
-            Ok(Vec::new())
-        };
         let allocation = if is_new {
             Allocation::of(&pod)
         } else {
-            Allocation::reported(&pod)
+            Allocation::granted(&pod)
         };
         let is_resized = allocation != Allocation::of(&pod);
+        let mut grant = Grant::new(allocation.apply(pod.clone()));
+
+        // A restart of the agent must not fail a running pod. But a deleted pod that a restore of
+        // the cluster brings back has given up its room.
+        let is_back = self.is_listed && pod.metadata.deletion_timestamp.is_none();
+        let admitted = if (is_new || is_back) && !is_terminal(&pod) {
+            self.admit(uid, &grant.pod, node)
+        } else {
+            Ok(Vec::new())
+        };
 
         // The runtime's journal is exact, whereas a recorded start may not have happened.
         let has_journal = self.restored.contains_key(uid);
@@ -314,7 +318,6 @@ impl Pods {
         restored.containers.extend(traces.starts);
         restored.log_attempts = traces.log_attempts;
 
-        let mut grant = Grant::new(allocation.apply(pod.clone()));
         // A resize arrived, or was still waiting, while no agent ran.
         if is_resized {
             grant = grant.postponed(pod.clone());
@@ -431,8 +434,13 @@ impl Pods {
 
         let needs_room = admitted.is_ok() && !is_terminal(&pod);
         let grant = needs_room.then_some(grant);
-        let mut machine = Machine::new(pod.clone(), now);
+
+        // The machine begins with what the pod has, and so goes on with an unfinished resize.
+        let mut machine = Machine::new(Allocation::actuated(&pod).apply(pod.clone()), now);
         machine.restore(&restored, now);
+        if machine.pod != pod {
+            machine.handle(Input::Pod(pod.clone()), now);
+        }
         // A first status without the condition would look like a finished resize.
         if let Some(reason) = grant.as_ref().and_then(Grant::why_deferred) {
             machine.handle(Input::ResizeDeferred(Some(reason)), now);

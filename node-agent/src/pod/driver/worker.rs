@@ -33,7 +33,7 @@ use crate::io::files::read_start;
 use crate::io::spawn_blocking;
 use crate::limits::{TERMINATION_LOG_BYTES_MAX, TERMINATION_MESSAGE_BYTES_MAX, VOLUME_REFRESH_S};
 use crate::pod::backoff::after;
-use crate::pod::machine::{Ending, Input, Machine, RunState, Step, Volumes};
+use crate::pod::machine::{Ending, Input, Machine, RunState, Sandbox, Step, Volumes};
 use crate::pod::termination::{self, Termination};
 use crate::pod::timeline;
 use crate::runtime::RuntimeError;
@@ -158,6 +158,8 @@ impl Worker {
     }
 
     async fn drive(&mut self) {
+        self.reapply_limits().await;
+
         let mut device_changes = self.context.devices.changes();
         loop {
             let now = Timestamp::now();
@@ -196,6 +198,21 @@ impl Worker {
         }
 
         self.context.pod_table.remove(&self.machine.pod);
+    }
+
+    /// Gives the cgroups of an adopted pod the limits in its status. They differ if a resize has
+    /// followed the backup that was restored, or if the previous agent died before it reported one.
+    async fn reapply_limits(&mut self) {
+        if !matches!(self.machine.sandbox, Sandbox::Ready) || self.machine.is_resizing() {
+            return;
+        }
+
+        let uid = self.machine.pod.uid().unwrap_or_default();
+        let containers: Vec<usize> = (0..self.machine.containers.len()).collect();
+        let done = self.resize(uid.clone(), &containers).await;
+        if let Done::Input(Input::Resized { error: Some(error) }) = done {
+            tracing::warn!(pod = uid, %error, "cannot reapply the pod's limits");
+        }
     }
 
     /// Returns how long the worker may sleep.

@@ -5,6 +5,7 @@ use kube::runtime::watcher::Event;
 use super::*;
 use crate::eviction::set_static;
 use crate::pod::driver::pods::Pods;
+use crate::pod::machine::{Restored, RestoredContainer, RestoredState};
 use crate::pod::room::{Resource, Room};
 use crate::runtime::RuntimeEvent;
 
@@ -17,6 +18,34 @@ struct Agent {
 
 impl Agent {
     async fn start(listed: &[Pod]) -> Self {
+        Self::adopting([].into(), listed).await
+    }
+
+    /// Starts an agent that finds each pod running.
+    async fn restart(listed: &[Pod]) -> Self {
+        let running = |pod: &Pod| {
+            let name = pod.metadata.name.clone().unwrap();
+            let container = RestoredContainer {
+                name: name.clone(),
+                attempt: 0,
+                container_id: name.clone(),
+                started_at: None,
+                state: RestoredState::Running,
+            };
+            let restored = Restored {
+                sandbox_ips: Some(Vec::new()),
+                containers: vec![container],
+                ..Restored::default()
+            };
+            (name, restored)
+        };
+        Self::adopting(listed.iter().map(running).collect(), listed).await
+    }
+
+    async fn adopting(
+        restored: std::collections::HashMap<String, Restored>,
+        listed: &[Pod],
+    ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let fakes = Arc::new(Fakes::default());
         let mut context = context(&fakes, dir.path());
@@ -27,7 +56,7 @@ impl Agent {
         };
 
         let table = context.pod_table.clone();
-        let mut pods = Pods::new(context, [].into(), mpsc::channel(1).1, fakes.clone());
+        let mut pods = Pods::new(context, restored, mpsc::channel(1).1, fakes.clone());
         for pod in listed {
             pods.handle_watch_event(Event::InitApply(pod.clone())).await;
         }
@@ -162,6 +191,66 @@ async fn a_restarted_agent_counts_all_pods_before_it_grants_resizes_by_age() {
 
     agent.fakes.wait_for("requested: 4000, used: 1000").await;
     agent.fakes.wait_for("requested: 3000, used: 3000").await;
+}
+
+/// A running Burstable pod whose CPU limits equal its requests.
+fn running(name: &str, actuated: u8, granted: u8, wanted: u8) -> Pod {
+    let cpu = |cores: u8| json!({"cpu": cores.to_string()});
+    let resources = |cores| json!({"requests": cpu(cores), "limits": cpu(cores)});
+    let container = json!({
+        "name": name, "image": "a:1", "imageID": "", "ready": true, "restartCount": 0,
+        "containerID": format!("kontiki://{name}"), "state": {"running": {}},
+        "resources": resources(actuated), "allocatedResources": cpu(granted),
+    });
+
+    let mut pod = json!(with_cores(name, 0));
+    pod["spec"]["containers"][0]["resources"] = resources(wanted);
+    pod["status"] = json!({"startTime": "2026-01-01T00:00:00Z", "containerStatuses": [container]});
+    serde_json::from_value(pod).unwrap()
+}
+
+#[tokio::test]
+async fn a_restarted_agent_completes_a_granted_resize_and_keeps_its_room() {
+    let mut urgent = running("urgent", 1, 1, 3);
+    urgent.spec.as_mut().unwrap().priority = Some(1);
+
+    let agent = Agent::restart(&[urgent, running("growing", 1, 3, 3)]).await;
+
+    agent.fakes.wait_for("requested: 3000, used: 3000").await;
+    agent.fakes.wait_for("ResizeCompleted").await;
+    let resizes = agent.fakes.log().matches("resize Some(300000)").count();
+    assert_eq!(resizes, 1, "{}", agent.fakes.log());
+}
+
+#[tokio::test]
+async fn a_restarted_agent_does_not_return_the_room_of_an_unfinished_shrink() {
+    let taken_back = running("taken-back", 3, 1, 3);
+
+    let agent = Agent::restart(&[taken_back, running("other", 2, 2, 2)]).await;
+
+    agent.fakes.wait_for("requested: 3000, used: 2000").await;
+}
+
+#[tokio::test]
+async fn a_restarted_agent_gives_cgroups_the_limits_in_the_status() {
+    let agent = Agent::restart(&[running("adopted", 2, 2, 2)]).await;
+
+    agent.fakes.wait_for("status Running").await;
+    let log = agent.fakes.log();
+    assert!(log.contains("resize Some(200000) [Some(200000)]"), "{log}");
+    agent.fakes.assert_never("event Resize");
+}
+
+#[tokio::test]
+async fn a_pod_that_a_restore_brings_back_needs_room_again() {
+    let mut agent = Agent::restart(&[running("stayed", 3, 3, 3)]).await;
+
+    agent.apply(running("too-large", 2, 2, 2)).await;
+    agent.apply(running("small", 1, 1, 1)).await;
+
+    agent.fakes.wait_for("event OutOfcpu").await;
+    agent.fakes.wait_for("start small").await;
+    agent.fakes.assert_never("start too-large");
 }
 
 #[tokio::test]
