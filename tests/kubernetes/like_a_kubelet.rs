@@ -337,6 +337,7 @@ fn volumes_in_memory_stay_out_of_swap() {
 
     let count = "exec p -- grep -cE '(/memory|/serviceaccount) .*noswap' /proc/mounts || true";
     assert_eq!(node.kubectl(count), expected);
+
     node.lose_pods();
-    node.succeed("! grep /run/kontiki /proc/mounts");
+    assert_eq!(node.succeed("grep /run/kontiki /proc/mounts || true"), "");
 }

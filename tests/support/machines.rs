@@ -22,7 +22,11 @@ const NO_DISK_THRESHOLDS: &str =
 
 /// `$0` is the host name, `$1` the machine's directory. The shell keeps running to reap orphaned
 /// processes, until the test closes the FIFO `cord`. So a machine also ends if its test is killed.
-const BOOT: &str = "hostname \"$0\" && mount --bind \"$1/lib\" /var/lib && mount --bind \"$1/run\" /run \
+///
+/// The machine drops its copies of the mounts of other tests' clusters. They would appear in its
+/// `/proc/mounts`, and vanish from it when such a cluster ends.
+const BOOT: &str = "cut -d' ' -f2 /proc/mounts | grep ^/run/kontiki | xargs -r umount -l; \
+                    hostname \"$0\" && mount --bind \"$1/lib\" /var/lib && mount --bind \"$1/run\" /run \
                     && mount --bind \"$1/log\" /var/log \
                     && busybox ip route add default via 10.0.0.1 && exec 3<\"$1/cord\" && touch \"$1/up\" \
                     && until cat <&3; do :; done 2>/dev/null";
