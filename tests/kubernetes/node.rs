@@ -62,6 +62,7 @@ fn a_node_serves_its_files_images_and_manifests_until_it_shuts_down() {
     stories![
         a_command_runs_without_an_image(&node),
         a_pod_bound_by_hand_cannot_take_a_host_port(&node),
+        a_host_port_passes_from_a_pod_that_was_deleted_by_force(&node),
         restricted_pods_do_not_get_the_nodes_files(&node),
         an_image_volume_stays_while_it_is_mounted(&node, dir.path()),
         a_static_pod_follows_its_manifest(&node),
@@ -110,6 +111,30 @@ fn a_pod_bound_by_hand_cannot_take_a_host_port(node: &Machine) {
         );
     }
     node.kubectl("delete pod first udp late");
+}
+
+fn a_host_port_passes_from_a_pod_that_was_deleted_by_force(node: &Machine) {
+    let create = |name| {
+        // As process 1, the server ignores SIGTERM, and so outlasts its successor's start.
+        let mut pod = pod(name, "hostname > index.html; exec httpd -f");
+        pod["spec"]["nodeName"] = "node".into();
+        pod["spec"]["terminationGracePeriodSeconds"] = 2.into();
+        pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 8081}]);
+        node.apply(&pod.to_string());
+    };
+    let get = format!("curl --silent --max-time 1 {}:8081 || true", node.address);
+
+    create("former");
+    await_eq(|| node.succeed(&get), "former\n");
+
+    // The agent learns of both changes at once.
+    node.signal("agent", "STOP");
+    node.kubectl("delete pod former --force");
+    create("successor");
+    node.signal("agent", "CONT");
+
+    await_eq(|| node.succeed(&get), "successor\n");
+    node.kubectl("delete pod successor");
 }
 
 fn restricted_pods_do_not_get_the_nodes_files(node: &Machine) {

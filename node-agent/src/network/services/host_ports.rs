@@ -18,7 +18,7 @@ pub enum PodPorts {
 }
 
 /// The ports of one pod. Without any routes, it is gone.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct HostPorts {
     pub(crate) owner: ServiceName,
     pub(crate) pod: Option<ObjectReference>,

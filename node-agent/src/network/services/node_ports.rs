@@ -153,6 +153,23 @@ impl NodePorts {
         Some(narrowed)
     }
 
+    /// Whether `owner` holds the port of one of the `routes`, on any address.
+    pub(crate) fn holds_any(
+        &self,
+        owner: &ServiceName,
+        routes: &BTreeMap<Frontend, Route>,
+    ) -> bool {
+        let mut held = self
+            .by_owner
+            .get(owner)
+            .into_iter()
+            .flat_map(BTreeMap::keys);
+        held.any(|&(_, protocol, port)| {
+            let mut wanted = routes.keys();
+            wanted.any(|frontend| frontend.protocol == protocol && frontend.port == port)
+        })
+    }
+
     /// Whether the [`record`](Self::record) has changed since the last call.
     pub(crate) fn take_change(&mut self) -> bool {
         std::mem::take(&mut self.is_changed)

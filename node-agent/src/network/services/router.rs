@@ -41,6 +41,8 @@ pub(crate) struct Router {
     stale: BTreeSet<ServiceName>,
     are_all_stale: bool,
     host_ports: Vec<HostPorts>,
+    /// The pods that have not got all their ports. They name no object, so a retry has no Event.
+    refused_pods: Vec<HostPorts>,
     /// The ports of the Ingress proxy, by the Node's annotation, which outlives a restart of the
     /// agent.
     proxy_ports: BTreeSet<u16>,
@@ -88,6 +90,7 @@ impl Router {
             stale: BTreeSet::new(),
             are_all_stale: false,
             host_ports: Vec::new(),
+            refused_pods: Vec::new(),
             proxy_ports: BTreeSet::new(),
             server_ports: BTreeSet::new(),
             table: Table::default(),
@@ -165,8 +168,15 @@ impl Router {
     }
 
     pub(super) fn set_host_ports(&mut self, ports: HostPorts) {
-        self.host_ports
-            .retain(|waiting| waiting.owner != ports.owner);
+        for pods in [&mut self.host_ports, &mut self.refused_pods] {
+            pods.retain(|pod| pod.owner != ports.owner);
+        }
+
+        // A pod that has left the API holds its ports until it stops, which may be after its
+        // successor has started. No other port is tried again: its program may only be restarting.
+        let is_successor = |pod: &mut HostPorts| self.ports.holds_any(&ports.owner, &pod.routes);
+        let successors = self.refused_pods.extract_if(.., is_successor);
+        self.host_ports.extend(successors);
         self.host_ports.push(ports);
     }
 
@@ -197,8 +207,15 @@ impl Router {
             problems: Vec::new(),
         };
         let services = updates.len();
-        updates.extend(std::mem::take(&mut self.host_ports).into_iter().map(of_pod));
+        let pods = std::mem::take(&mut self.host_ports);
+        updates.extend(pods.iter().cloned().map(of_pod));
         self.hold_ports(&mut updates);
+
+        for (ports, update) in pods.into_iter().zip(&updates[services..]) {
+            if !update.problems.is_empty() {
+                self.refused_pods.push(HostPorts { pod: None, ..ports });
+            }
+        }
 
         let routes = updates
             .iter_mut()
