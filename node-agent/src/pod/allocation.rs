@@ -66,7 +66,7 @@ impl Allocation {
         allocation
     }
 
-    /// What a previous agent has reported as granted. During a resize, the pod does not have it yet.
+    /// What a previous agent has reported as granted. During a resize, the pod still lacks it.
     pub(crate) fn granted(pod: &Pod) -> Self {
         let wanted = Self::of(pod);
         let mut allocation = Self::actuated(pod);
