@@ -7,6 +7,8 @@ import shutil
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -22,6 +24,8 @@ STORIES_AT_ONCE = 100
 STORIES_PER_CLUSTER = 250
 # Simulated nodes send no heartbeats.
 NODE_GRACE_S = 86400
+# Other stories make the scheduler retry pending pods. Their backoffs would never end, and would decide who gets room.
+UNDISTURBED_THEME = "Placement"
 FLAGS = {"kube-controller-manager": f"--node-monitor-grace-period={NODE_GRACE_S}s --pvclaimbinder-sync-period=3s"}
 
 
@@ -47,15 +51,24 @@ def on_kubernetes(stories, kept, patience=1):
 def on_kontiki(stories, program, expected, timeout_s=15):
     """Returns the states of each story by its namespace, up to the first that differs from `expected`."""
 
-    def follow(cluster, story):
+    def follow(own_clusters, shared_cluster, story):
+        cluster = own_clusters.get(story["namespace"], shared_cluster)
         return play.follow(cluster, story, expected[story["namespace"]], timeout_s)
 
     states = {}
-    flags = ["--servers=1", "--agents=0", "--client-port=0", "--api-port=0", f"--node-grace={NODE_GRACE_S}"]
     for batch in batches(stories, "Kontiki"):
-        with tempfile.TemporaryDirectory() as scratch, Dev(program, Path(scratch), *flags) as dev:
-            states |= at_once(Cluster(dev.ready["kubeconfig"]), batch, follow)
+        with ExitStack() as stack:
+            undisturbed = [story["namespace"] for story in batch if story["theme"] == UNDISTURBED_THEME]
+            own_clusters = {namespace: start_kontiki(program, stack) for namespace in undisturbed}
+            states |= at_once(start_kontiki(program, stack), batch, partial(follow, own_clusters))
     return states
+
+
+def start_kontiki(program: Path, stack: ExitStack) -> Cluster:
+    flags = ["--servers=1", "--agents=0", "--client-port=0", "--api-port=0", f"--node-grace={NODE_GRACE_S}"]
+    scratch = stack.enter_context(tempfile.TemporaryDirectory())
+    dev = stack.enter_context(Dev(program, Path(scratch), *flags))
+    return Cluster(dev.ready["kubeconfig"])
 
 
 def batches(stories, side):
