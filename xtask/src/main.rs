@@ -110,6 +110,7 @@ fn main() -> ExitCode {
 fn select(arguments: &[String]) -> Result<(Handler, &[String]), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let (length, handler): (usize, Handler) = match words[..] {
+        _ if asks_for_usage(&words) => (0, help),
         ["demo", ..] => (1, demo::show),
         ["test", ..] => (1, test::command),
         ["lint", "layers", ..] => (2, |_| layers::check()),
@@ -129,13 +130,22 @@ fn select(arguments: &[String]) -> Result<(Handler, &[String]), Failure> {
         ["generate", "screenshot", ..] => (2, |_| web_view::screenshot()),
         ["dist", ..] => (1, dist::command),
         ["setup", ..] => (1, |_| setup::ensure(setup::ALL)),
-        [] | ["help" | "-h" | "--help", ..] => (0, help),
         _ => {
             let line = words.join(" ");
             return Err(Failure::new(format!("unknown command {line:?}\n\n{USAGE}")));
         }
     };
     Ok((handler, &arguments[length..]))
+}
+
+/// Other commands would ignore `--help`, or see it only after a long build.
+fn asks_for_usage(words: &[&str]) -> bool {
+    match words {
+        [] | ["help", ..] => true,
+        // These have their own help, or pass the flag on to a program.
+        ["suite" | "bench", ..] => false,
+        _ => words.iter().any(|word| ["-h", "--help"].contains(word)),
+    }
 }
 
 fn help(_: &[String]) -> Result<(), Failure> {
@@ -146,4 +156,21 @@ fn help(_: &[String]) -> Result<(), Failure> {
 /// Splits a command line at its spaces.
 fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn asking_for_help_starts_no_command() {
+        let asks = |line: &str| asks_for_usage(&Vec::from_iter(line.split_whitespace()));
+
+        for line in ["", "-h", "ci -h", "figures --help", "generate limits -h"] {
+            assert!(asks(line), "{line}");
+        }
+        for line in ["ci", "test help", "suite drill --help"] {
+            assert!(!asks(line), "{line}");
+        }
+    }
 }
