@@ -331,6 +331,28 @@ fn sctp_associations_reach_the_endpoint() {
 }
 
 #[test]
+fn datagrams_leave_a_frontend_that_went_while_no_agent_ran_once_it_is_back() {
+    Cluster::run(|mut cluster| {
+        let spec = spec(&json!({"ports": [{"port": 53, "protocol": "UDP"}]}));
+        let client = UdpSocket::bind("0.0.0.0:0").unwrap();
+        client.connect((ADDRESS, 53)).unwrap();
+        let endpoints = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+
+        for endpoint in &endpoints {
+            // A new agent knows nothing of the frontend.
+            cluster.table = Table::default();
+            cluster.rules.replace(&[]).unwrap();
+            cluster.set(&spec, &[endpoint.local_addr().unwrap()]);
+
+            client.send(b"question").unwrap();
+            let timeout = Some(Duration::from_secs(5));
+            endpoint.set_read_timeout(timeout).unwrap();
+            assert_eq!(endpoint.recv(&mut [0; 16]).unwrap(), 8);
+        }
+    });
+}
+
+#[test]
 fn datagrams_leave_an_endpoint_that_went_while_no_agent_ran() {
     Cluster::run(|mut cluster| {
         let spec = spec(&json!({"ports": [{"port": 53, "protocol": "UDP"}]}));

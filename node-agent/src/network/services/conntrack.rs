@@ -43,14 +43,10 @@ pub(crate) struct Stale {
     gone: HashSet<Choice>,
     /// Frontends with a new backend.
     served: HashSet<SocketAddr>,
-    /// The whole table, if its former contents are unknown.
-    current: Option<Current>,
-}
-
-#[derive(Debug)]
-struct Current {
-    frontends: HashSet<SocketAddr>,
-    choices: HashSet<Choice>,
+    /// Frontends whose former backends are unknown: the rules of an earlier agent may have had any.
+    new: HashSet<SocketAddr>,
+    /// The backends that frontends have gained, which for the `new` ones are all.
+    gained: HashSet<Choice>,
 }
 
 /// One of the backends of a frontend.
@@ -70,43 +66,27 @@ impl Stale {
         let choice = |element| choice(element, family, protocol);
 
         // The number of a backend may have changed.
-        let kept: HashSet<_> = added.iter().filter_map(choice).collect();
+        let gained: HashSet<_> = added.iter().filter_map(choice).collect();
         let gone = removed
             .iter()
             .filter_map(choice)
-            .filter(|choice| !kept.contains(choice))
+            .filter(|choice| !gained.contains(choice))
             .collect();
+
+        // A frontend is replaced whenever its number of backends changes.
+        let new = &frontends(added, family, protocol) - &frontends(removed, family, protocol);
         Self {
             family,
             protocol,
             gone,
-            served: kept.into_iter().map(|choice| choice.frontend).collect(),
-            current: None,
-        }
-    }
-
-    /// For a table that replaces another, such as that of an agent which has missed changes.
-    pub(crate) fn after_replacement(family: Family, protocol: Protocol, all: &[Element]) -> Self {
-        let frontends = all.iter().filter_map(|element| match element {
-            Element::Frontend(of, _) if of.protocol == protocol && element.family() == family => {
-                Some(SocketAddr::new(of.address, of.port))
-            }
-            _ => None,
-        });
-        let choices = all.iter().filter_map(|it| choice(it, family, protocol));
-
-        Self {
-            current: Some(Current {
-                frontends: frontends.collect(),
-                choices: choices.collect(),
-            }),
-            ..Self::new(family, protocol, &[], all)
+            served: gained.iter().map(|choice| choice.frontend).collect(),
+            new,
+            gained,
         }
     }
 
     fn is_empty(&self) -> bool {
-        let has_frontends = |current: &Current| !current.frontends.is_empty();
-        self.gone.is_empty() && self.served.is_empty() && !self.current.iter().any(has_frontends)
+        self.gone.is_empty() && self.served.is_empty() && self.new.is_empty()
     }
 
     /// `backend` is where the datagrams for `destination` go: the same without DNAT.
@@ -117,19 +97,30 @@ impl Stale {
         );
         if destination != backend {
             let from = |frontend| Choice { frontend, backend };
-            if let Some(Current { frontends, choices }) = &self.current {
-                let is_lost = |to| frontends.contains(&to) && !choices.contains(&from(to));
-                return if frontends.contains(&destination) {
-                    is_lost(destination)
-                } else {
-                    is_lost(node_port) && is_of_this_machine(destination.ip())
-                };
+            if self.gone.contains(&from(destination)) || self.gone.contains(&from(node_port)) {
+                return true;
             }
-            return self.gone.contains(&from(destination)) || self.gone.contains(&from(node_port));
+
+            let is_lost = |to| self.new.contains(&to) && !self.gained.contains(&from(to));
+            return if self.new.contains(&destination) {
+                is_lost(destination)
+            } else {
+                is_lost(node_port) && is_of_this_machine(destination.ip())
+            };
         }
         self.served.contains(&destination)
             || (self.served.contains(&node_port) && is_of_this_machine(destination.ip()))
     }
+}
+
+fn frontends(elements: &[Element], family: Family, protocol: Protocol) -> HashSet<SocketAddr> {
+    let frontend = |element: &Element| match element {
+        Element::Frontend(of, _) if of.protocol == protocol && element.family() == family => {
+            Some(SocketAddr::new(of.address, of.port))
+        }
+        _ => None,
+    };
+    elements.iter().filter_map(frontend).collect()
 }
 
 /// `None` unless the element is a choice of this family and protocol.
@@ -293,7 +284,7 @@ fn is_unanswered(connection: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::network::services::{Backend, Frontend, Origin};
+    use crate::network::services::{Backend, Frontend, Origin, Target};
 
     fn choice(frontend: &str, backend: &str) -> Element {
         let [from, to]: [SocketAddr; 2] = [frontend, backend].map(|text| text.parse().unwrap());
@@ -334,5 +325,24 @@ mod tests {
             let found = stale.contains(destination.parse().unwrap(), backend.parse().unwrap());
             assert_eq!(found, expected, "{destination} to {backend}");
         }
+    }
+
+    #[test]
+    fn only_a_new_frontend_loses_its_flows_to_unknown_backends() {
+        let choice = choice("0.0.0.0:53", "10.244.0.4:53");
+        let Element::Choice(frontend, ..) = choice else {
+            unreachable!()
+        };
+        let added = [Element::Frontend(frontend, Target::Refuse), choice];
+        let is_stale = |removed: &[Element], backend: &str| {
+            let stale = Stale::new(Family::V4, Protocol::Udp, removed, &added);
+            stale.contains("127.0.0.1:53".parse().unwrap(), backend.parse().unwrap())
+        };
+
+        assert!(is_stale(&[], "10.244.0.3:53"));
+        assert!(!is_stale(&[], "10.244.0.4:53"));
+
+        let replaced = [Element::Frontend(frontend, Target::Drop)];
+        assert!(!is_stale(&replaced, "10.244.0.3:53"));
     }
 }

@@ -111,9 +111,7 @@ impl ServiceRules {
         }
 
         self.chains_at_first = self.chains.len();
-        self.forget_stale_flows(|family, protocol| {
-            Stale::after_replacement(family, protocol, elements)
-        });
+        self.forget_stale_flows(|family, protocol| Stale::new(family, protocol, &[], elements));
         Ok(())
     }
 
