@@ -45,6 +45,15 @@ struct Handle {
     preemption: Option<oneshot::Sender<Stopped>>,
     /// Whether the pod began as a static pod. It stays static while its manifest changes.
     is_static: bool,
+    presence: Presence,
+}
+
+/// Whether the API has the pod of a worker.
+enum Presence {
+    Listed,
+    Gone,
+    /// A restore has brought the pod back. A worker cannot revive its pod, so the next one gets it.
+    Back(Arc<Pod>),
 }
 
 pub(crate) struct Pods {
@@ -134,14 +143,25 @@ impl Pods {
                     }
                 }
                 Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => match ended {
-                    Ok(uid) => {
-                        self.workers.remove(&uid);
-                        self.retry_resizes().await;
-                    }
+                    Ok(uid) => self.handle_end(&uid).await,
                     Err(error) => std::panic::resume_unwind(error.into_panic()),
                 },
             }
         }
+    }
+
+    async fn handle_end(&mut self, uid: &str) {
+        let presence = self.workers.remove(uid).map(|handle| handle.presence);
+        if let Some(Presence::Back(pod)) = presence {
+            self.apply(Arc::unwrap_or_clone(pod)).await;
+        }
+        self.retry_resizes().await;
+    }
+
+    #[cfg(test)]
+    pub(super) async fn await_end(&mut self) {
+        let uid = self.tasks.join_next().await.unwrap().unwrap();
+        self.handle_end(&uid).await;
     }
 
     pub(super) async fn handle_watch_event(&mut self, event: Event<Pod>) {
@@ -169,6 +189,7 @@ impl Pods {
                 self.label_check.waiting.remove(&uid);
                 if let Some(handle) = self.workers.get_mut(&uid) {
                     handle.grant = None;
+                    handle.presence = Presence::Gone;
                 }
                 self.send(&uid, Message::Gone).await;
                 self.retry_resizes().await;
@@ -232,6 +253,7 @@ impl Pods {
             grant: None,
             preemption: None,
             is_static: is_static(&pod),
+            presence: Presence::Listed,
         };
         self.workers.insert(uid.clone(), handle);
         self.tasks.spawn(async move {
@@ -241,7 +263,12 @@ impl Pods {
     }
 
     async fn dispatch(&mut self, uid: String, pod: Arc<Pod>) {
-        if self.workers.contains_key(&uid) {
+        if let Some(handle) = self.workers.get_mut(&uid) {
+            if !matches!(handle.presence, Presence::Listed) {
+                handle.presence = Presence::Back(pod);
+                return;
+            }
+
             self.context
                 .pod_rules
                 .tell(OwnPod::Updated(pod.clone()))
@@ -459,6 +486,7 @@ impl Pods {
             grant,
             preemption: Some(worker.preemption()),
             is_static: is_static(&pod),
+            presence: Presence::Listed,
         };
 
         let uid = uid.to_owned();
@@ -478,6 +506,7 @@ impl Pods {
         for (uid, handle) in &mut self.workers {
             if !self.listed.contains(uid) {
                 handle.grant = None;
+                handle.presence = Presence::Gone;
                 let _ = handle.inbox.send(Message::Gone).await;
             }
         }

@@ -254,6 +254,24 @@ async fn a_pod_that_a_restore_brings_back_needs_room_again() {
 }
 
 #[tokio::test]
+async fn a_pod_that_comes_back_while_it_stops_starts_again_unless_it_leaves_once_more() {
+    for leaves_again in [false, true] {
+        let mut agent = Agent::full().await;
+
+        agent.delete_by_force("filler").await;
+        agent.apply(with_cores("filler", 4)).await;
+        if leaves_again {
+            agent.delete_by_force("filler").await;
+        }
+        agent.end_first_container().await;
+        agent.pods.await_end().await;
+
+        let has_worker = agent.table.find("ns", "filler").is_some();
+        assert_eq!(has_worker, !leaves_again);
+    }
+}
+
+#[tokio::test]
 async fn a_node_that_shuts_down_admits_nothing() {
     let mut agent = Agent::start(&[]).await;
     *agent.fakes.is_shutting_down.lock() = true;
