@@ -60,6 +60,8 @@ const CONTAINER: &str = r#"{name: c, image: busybox, imagePullPolicy: Never, vol
       command: [sh, -c, "echo started >> /data/starts; exec sleep 100000"]}"#;
 const PODS: usize = 7;
 
+// An agent of 0.5.0 may lose the notice of its restart, and then has only 4 s for it.
+// xtask: alone
 #[test]
 fn no_pod_restarts_and_no_acknowledged_write_is_lost() {
     let (previous, flags) = match std::env::var_os("KONTIKI_PREVIOUS") {
