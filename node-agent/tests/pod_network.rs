@@ -23,7 +23,7 @@ use kontiki_node_agent::config::Mode;
 use kontiki_node_agent::network::routes::echo::answers;
 use kontiki_rules::network::octets;
 
-use self::machine::{Machine, PORT, Site};
+use self::machine::{Machine, PORT, Site, busybox};
 
 /// The wait for what should work.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -106,6 +106,18 @@ fn connections_survive_a_new_agent_and_a_lost_link() {
     site.route(first, &[second, third]);
     assert_eq!(first.routes(), before);
     open.iter_mut().for_each(talk);
+}
+
+#[test]
+fn a_new_pod_is_reached_at_an_address_that_another_has_had() {
+    let site = Site::build(Mode::Auto);
+    let [first, ..] = &site.machines;
+    let next = first.range.nth(3);
+    first.inside(|| busybox(&format!("arp -i kontiki0 -s {next} 02:00:00:00:00:01")));
+
+    assert_eq!(first.add_pod("successor"), next);
+
+    first.inside(|| busybox(&format!("ping -c 1 -W {} {next}", TIMEOUT.as_secs())));
 }
 
 #[test]

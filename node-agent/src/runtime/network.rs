@@ -242,8 +242,13 @@ impl NodeNetwork {
             .ok_or_else(|| io::Error::other(format!("interface {name} disappeared")))?;
         self.ports.lock().insert(index);
         netlink.set_up_port(index, sysctls::ports_need_isolation())?;
-        for pod in addresses.iter().filter(|pod| pod.address.is_ipv6()) {
-            netlink.set_neighbour(bridge, pod.address, stable_mac(&pod.address.to_string()))?;
+        for &Address { address, .. } in addresses {
+            if address.is_ipv6() {
+                netlink.set_neighbour(bridge, address, stable_mac(&address.to_string()))?;
+            } else {
+                // The ARP cache may have the MAC of a pod that has just had this address.
+                netlink.delete_neighbour(bridge, address)?;
+            }
         }
         netlink.set_up(index)
     }

@@ -201,6 +201,18 @@ impl Machine {
         self.inside(|| busybox(&format!("ip route replace blackhole {range} metric 1")));
     }
 
+    /// Starts another pod, as a restarted agent does, and returns its address.
+    pub fn add_pod(&self, name: &str) -> IpAddr {
+        let start = async {
+            let runtime = Runtime::open(self.config.clone()).await.unwrap();
+            runtime.recover().await.unwrap();
+            runtime.set_pod_cidr(self.ranges).await.unwrap();
+            runtime.create_sandbox(sandbox(name)).await.unwrap()
+        };
+        let executor = self.executor.as_ref().unwrap();
+        self.inside(|| executor.block_on(start)).ip.unwrap()
+    }
+
     /// Takes the machine's interface down and up again.
     pub fn flap(&self) {
         self.inside(|| {
@@ -236,7 +248,7 @@ fn add_default_route(link: &Link) {
     busybox(&format!("ip route add default via {}", link.gateway()));
 }
 
-fn busybox(arguments: &str) -> String {
+pub fn busybox(arguments: &str) -> String {
     let output = Command::new("/bin/busybox")
         .args(arguments.split(' '))
         .output()

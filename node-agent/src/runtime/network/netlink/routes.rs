@@ -318,6 +318,16 @@ impl Netlink {
         self.exchange(request)
     }
 
+    /// Succeeds if there is no such entry.
+    pub(crate) fn delete_neighbour(&mut self, interface: u32, address: IpAddr) -> io::Result<()> {
+        let header = neighbour(family(address).into(), interface);
+        let address = NeighbourAttribute::Destination(address.into());
+        match self.exchange(request(libc::RTM_DELNEIGH, 0, &header, &[address])?) {
+            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
+            result => result,
+        }
+    }
+
     /// Sends the frames for the other end on a VXLAN interface to the machine with this address.
     pub(crate) fn set_tunnel(
         &mut self,
