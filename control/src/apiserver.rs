@@ -15,7 +15,6 @@ mod conditions;
 mod conversion;
 pub(crate) mod definitions;
 pub(crate) mod fairness;
-mod former_paths;
 pub(crate) mod http;
 pub mod identity;
 pub(crate) mod migration;
@@ -27,6 +26,3 @@ pub(crate) mod service_cidrs;
 mod subresource;
 pub(crate) mod token_webhook;
 mod watch_cache;
-
-#[doc(hidden)]
-pub use self::former_paths::*;

@@ -4,7 +4,7 @@
 
 use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::catalog::{Context, User};
-use rand::Rng;
+use rand::RngExt;
 
 /// Upstream's alphabet for generated names. It has no vowels, so no words appear.
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";

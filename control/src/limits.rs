@@ -1,15 +1,10 @@
 //! All limits of the control plane, each with the effect of reaching it.
 
-mod former_paths;
-
 use std::time::Duration;
 
 pub use kontiki_auth::limits::*;
 pub use kontiki_controllers::limits::CONTROLLERS_SILENCE_MAX;
 pub use kontiki_informers::limits::FOREIGN_MESSAGE_LENGTH_MAX;
-
-#[doc(hidden)]
-pub use self::former_paths::*;
 
 /// Larger request bodies get 413, as in Kubernetes.
 pub const REQUEST_BODY_SIZE_MAX: usize = 3 << 20;

@@ -4,7 +4,6 @@
 //! starts the driver of each feature. Pods keep running when the agent stops.
 
 pub mod erase;
-mod former_paths;
 mod lock_out;
 mod network;
 mod restart;
@@ -21,8 +20,6 @@ use kube::{Api, Client};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-#[doc(hidden)]
-pub use self::former_paths::*;
 use self::restart::Restart;
 use crate::check;
 pub use crate::client::access::ClusterAccess;

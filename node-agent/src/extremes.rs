@@ -17,7 +17,7 @@ use kontiki_rules::network::limits::{
 use kontiki_rules::text::is_plain;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

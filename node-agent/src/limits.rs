@@ -1,15 +1,10 @@
 //! Limits of the node agent, and what happens when each is reached. The runtime's are in
 //! [`runtime::limits`](crate::runtime::limits).
 
-mod former_paths;
-
 use std::time::Duration;
 
 use kontiki_connections::Timeouts;
 use kontiki_connections::limits::Limits;
-
-#[doc(hidden)]
-pub use self::former_paths::*;
 
 /// Longer hostnames are truncated. The kernel's limit is 64 bytes.
 pub const HOSTNAME_BYTES_MAX: usize = 63;

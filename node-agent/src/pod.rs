@@ -15,7 +15,6 @@ pub(crate) mod admission;
 mod allocation;
 mod argv;
 pub mod driver;
-mod former_paths;
 mod go_duration;
 pub(crate) mod log_file;
 mod mirror;
@@ -24,6 +23,3 @@ pub(crate) mod probe;
 pub mod pull_secrets;
 pub(crate) mod room;
 pub mod timeline;
-
-#[doc(hidden)]
-pub use self::former_paths::*;

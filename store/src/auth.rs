@@ -8,7 +8,6 @@
 
 pub mod caller;
 pub(crate) mod der;
-mod former_paths;
 pub mod grants;
 pub mod jwt;
 pub mod options;
@@ -19,8 +18,6 @@ mod tests;
 pub mod tokens;
 
 pub use self::caller::Caller;
-#[doc(hidden)]
-pub use self::former_paths::*;
 pub use self::options::{AuthOptions, AuthOptionsError, TokenProvider};
 pub use self::state::AuthState;
 pub use crate::command::auth::{AuthAnswer, AuthCommand};

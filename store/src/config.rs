@@ -13,7 +13,6 @@ pub mod environment;
 pub mod exposure;
 pub mod file;
 pub mod flags;
-mod former_paths;
 pub mod gates;
 pub mod help;
 pub mod identity;
@@ -32,8 +31,6 @@ use std::path::Path;
 
 pub use kontiki_encodings::duration;
 
-#[doc(hidden)]
-pub use self::former_paths::*;
 use self::notice::Notice;
 pub use self::settings::StoreSettings;
 use self::values::Values;

@@ -21,7 +21,6 @@ mod changes;
 mod encoding_tests;
 pub mod fetch;
 mod follower_commit;
-mod former_paths;
 pub mod log_store;
 mod messages;
 mod network;
@@ -39,9 +38,6 @@ mod tests;
 pub mod transfer;
 pub mod types;
 pub mod wire;
-
-#[doc(hidden)]
-pub use self::former_paths::*;
 
 /// The replicated state machine: `state::State`, or a stub in tests.
 pub trait StateMachine: Send + 'static {

@@ -10,7 +10,6 @@ pub mod clock;
 pub mod disk;
 pub mod disk_full;
 pub(crate) mod essential;
-mod former_paths;
 pub mod network;
 pub(crate) mod offload;
 pub mod process;
@@ -20,9 +19,6 @@ pub mod threads;
 pub(crate) mod time;
 pub(crate) mod wakeups;
 pub(crate) mod worker;
-
-#[doc(hidden)]
-pub use self::former_paths::*;
 
 /// Aborts the process and prints the reason to standard error, regardless of the log configuration.
 pub(crate) fn abort(reason: &str) -> ! {

@@ -12,15 +12,12 @@ use crate::limits;
 pub mod alarms;
 pub mod autocompact;
 pub mod corruption;
-mod former_paths;
 pub(crate) mod hashes;
 pub mod quota;
 pub mod usage;
 pub mod version;
 
 pub use self::autocompact::AutoCompaction;
-#[doc(hidden)]
-pub use self::former_paths::*;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MaintenanceOptions {

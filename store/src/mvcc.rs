@@ -8,13 +8,9 @@
 pub mod compare;
 pub mod cost;
 pub mod entry;
-mod former_paths;
 mod heads;
 pub mod index;
 pub mod interval;
 pub mod range;
 pub mod record;
 pub mod tree;
-
-#[doc(hidden)]
-pub use self::former_paths::*;

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use kontiki_bench::api_load::{ApiLoad, Settings, explain};
 use kontiki_history::kubernetes::check;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use self::tally::Tally;

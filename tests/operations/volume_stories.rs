@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use self::cluster::{Cluster, NODES, TIMEOUT, WITH_DISK, WITHOUT_DISK};
 use crate::support::{KONTIKI, poll, wait_for};

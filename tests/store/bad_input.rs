@@ -11,7 +11,7 @@ use kontiki_api::etcdserverpb::lease_client::LeaseClient;
 use kontiki_api::etcdserverpb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;

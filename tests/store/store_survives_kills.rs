@@ -4,7 +4,7 @@
 use crate::support::load::Load;
 use crate::support::store::StoreCluster;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const WRITERS: usize = 8;
 const ROUNDS: usize = 14;

@@ -18,7 +18,7 @@ use kontiki_api::etcdserverpb::kv_client::KvClient;
 use observer::{Observer, Pace, Seen};
 use pb::request_op::Request;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tonic::transport::Channel;
 
 const WRITERS: usize = 4;

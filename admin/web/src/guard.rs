@@ -4,9 +4,9 @@
 
 use kontiki_output::guarded;
 use kontiki_rules::text::{escaped, is_plain};
-use maud::Markup;
+use maud::Html;
 
-pub(super) fn html(markup: Markup) -> String {
+pub(super) fn html(markup: Html) -> String {
     // A parser does the same.
     let markup = markup.into_string().replace("\r\n", "\n");
     let mut parts = markup.split('<');

@@ -17,11 +17,11 @@ mod workloads;
 use std::cell::Cell;
 use std::sync::Arc;
 
-use axum::response::{Html, IntoResponse as _, Response};
+use axum::response::{IntoResponse as _, Response};
 use http::{StatusCode, Uri};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::api::Failure;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -76,7 +76,7 @@ pub(super) struct Page {
     /// The page's entry in the navigation.
     section: Option<Section>,
     title: String,
-    pub content: Markup,
+    pub content: Html,
     /// Whether it follows the cluster.
     is_live: bool,
     pub is_loading: bool,
@@ -134,7 +134,7 @@ impl Screen<'_> {
     }
 
     /// Shows an answer, or why there is none.
-    fn show<T>(&self, loaded: Loaded<T>, show: impl FnOnce(&T) -> Markup) -> Markup {
+    fn show<T>(&self, loaded: Loaded<T>, show: impl FnOnce(&T) -> Html) -> Html {
         match loaded {
             Some(Ok(value)) => show(&value),
             Some(Err(why)) => failure(&why),
@@ -142,7 +142,7 @@ impl Screen<'_> {
         }
     }
 
-    fn loading(&self) -> Markup {
+    fn loading(&self) -> Html {
         self.is_loading.set(true);
         html! { p.empty aria-busy="true" { "Loading…" } }
     }
@@ -209,7 +209,7 @@ pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
     }
 }
 
-fn outage(app: &Arc<App>) -> Markup {
+fn outage(app: &Arc<App>) -> Html {
     let caches = app.caches();
     let why = caches
         .pods()
@@ -247,7 +247,7 @@ impl Page {
         Self::refusal(title, why, back)
     }
 
-    fn fixed(status: StatusCode, section: Option<Section>, title: &str, content: &Markup) -> Self {
+    fn fixed(status: StatusCode, section: Option<Section>, title: &str, content: &Html) -> Self {
         let content = html! { h1 { (title) } (content) };
         Self {
             status,
@@ -261,10 +261,14 @@ impl Page {
 }
 
 pub(super) fn respond(app: &App, page: &Page) -> Response {
-    (page.status, Html(guard::html(document(app, page)))).into_response()
+    (
+        page.status,
+        axum::response::Html(guard::html(document(app, page))),
+    )
+        .into_response()
 }
 
-fn document(app: &App, page: &Page) -> Markup {
+fn document(app: &App, page: &Page) -> Html {
     let sections = Section::ALL
         .into_iter()
         .filter(|section| *section != Section::Failover || app.drill.is_some());
@@ -285,7 +289,7 @@ fn document(app: &App, page: &Page) -> Markup {
 }
 
 /// Renders the page for a browser without a session.
-pub(super) fn locked() -> Markup {
+pub(super) fn locked() -> Html {
     frame(
         "Locked",
         &html! {},
@@ -299,7 +303,7 @@ pub(super) fn locked() -> Markup {
     )
 }
 
-fn frame(title: &str, navigation: &Markup, main: &Markup) -> Markup {
+fn frame(title: &str, navigation: &Html, main: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {

@@ -13,8 +13,8 @@ use kontiki_api::etcdserverpb::lease_client::LeaseClient;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use pb::response_op::Response;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -42,7 +42,7 @@ fn some_key(random: &mut StdRng) -> Bytes {
 }
 
 fn random() -> StdRng {
-    StdRng::from_os_rng()
+    rand::make_rng()
 }
 
 #[derive(Clone, Copy, Debug)]

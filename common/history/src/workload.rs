@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::{Key, KeyValue, LeaseId, Outcome, Request, Response, Revision, Value};
 
@@ -36,7 +36,7 @@ pub enum Mix {
     Transactions,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Workload {
     random: StdRng,
     mix: Mix,

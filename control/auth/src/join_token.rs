@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_schema::typed::{self, core_v1};
-use rand::Rng;
+use rand::RngExt;
 use serde::Serialize;
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq as _;
@@ -90,7 +90,7 @@ struct SecretData<'a> {
 
 impl JoinToken {
     /// Creates a token for the cluster with this CA fingerprint.
-    pub fn create(authority: Fingerprint, random: &mut impl Rng) -> Self {
+    pub fn create(authority: Fingerprint, random: &mut impl RngExt) -> Self {
         let mut letters = |count: usize| {
             (0..count)
                 .map(|_| char::from(ALPHABET[random.random_range(0..ALPHABET.len())]))

@@ -34,7 +34,7 @@ use kontiki_schema::table::Element;
 use kontiki_schema::typed::meta_v1::ObjectMeta;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 pub use api::{NAMESPACE, NOW, create};

@@ -27,7 +27,7 @@ use kontiki_rules::annotations::SCHEDULER_TIMELINE;
 use kontiki_rules::events::EventRecord;
 use kontiki_rules::keywords::{ConditionStatus, Keyword};
 use kube::Client;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

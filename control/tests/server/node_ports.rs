@@ -7,7 +7,7 @@ use http::Request;
 use kube::Client;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use crate::support::world::{World, call, create, exchange};

@@ -6,8 +6,4 @@
 pub(crate) mod availability;
 pub(crate) mod disk_usage;
 pub(crate) mod driver;
-mod former_paths;
 pub(crate) mod image_collection;
-
-#[doc(hidden)]
-pub use self::former_paths::*;

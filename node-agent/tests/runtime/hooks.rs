@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use kontiki_node_agent::runtime::plan::SandboxPlan;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use crate::support::{Node, on_a_node, sandbox};

@@ -132,7 +132,7 @@ impl Sub for Instant {
 
 pub struct Rng;
 
-impl rand_core::TryRng for Rng {
+impl rand::TryRng for Rng {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {

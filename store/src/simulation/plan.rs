@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::faults::{FAULTS, Fault};
 use super::progress::{LASTING, Lasting};
@@ -57,10 +57,7 @@ impl Plan {
     pub(super) fn draw(seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let kinds = random.random_range(2..=8);
-        let faults = FAULTS
-            .choose_multiple(&mut random, kinds)
-            .copied()
-            .collect();
+        let faults = FAULTS.sample(&mut random, kinds).copied().collect();
 
         let mut any = |choices: &[u64]| *choices.choose(&mut random).unwrap();
         // Faults pile up in a short run. In a long one with as many, the cluster settles and its

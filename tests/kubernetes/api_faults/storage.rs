@@ -16,7 +16,7 @@ use kontiki_eventually::eventually;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

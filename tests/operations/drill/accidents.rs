@@ -1,6 +1,6 @@
 //! What befalls the machine `at`, and how it is mended.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::advice::Advice;
 use super::fault::on_switch;

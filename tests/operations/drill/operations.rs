@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::slice;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::accidents::found_by_mistake;
 use super::advice::Advice;

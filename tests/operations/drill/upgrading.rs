@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::advice::Advice;
 use super::lab::{Lab, NAMES, TIMEOUT, note, others};

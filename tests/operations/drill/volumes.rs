@@ -1,7 +1,7 @@
 //! A volume on the machine `at` moves away, or is deleted and brought back: also with a power loss
 //! in the middle.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::advice::Advice;
 use super::lab::{DATA_DIR, Lab, NAMES, TIMEOUT, note, others};

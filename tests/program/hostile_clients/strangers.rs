@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use kontiki_connections::limits::{STRANGER_BYTES_MAX, VISITOR_BYTES_FREE};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::Semaphore;

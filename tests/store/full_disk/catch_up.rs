@@ -4,7 +4,7 @@
 
 use std::fs::DirEntry;
 
-use rand::RngCore;
+use rand::Rng;
 
 use super::*;
 use crate::store::gateway::metric;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kontiki_admin::diagnosis::Name;
 use kontiki_admin::text::size;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{badge, bar, class, cores, empty, failure, link, memory, search_link, table};
 use super::{Screen, findings};
@@ -22,7 +22,7 @@ const FINDINGS_MAX: usize = 24;
 const NODES_MAX: usize = 48;
 const PODS_PER_NODE_MAX: usize = 60;
 
-pub(super) fn page(screen: &Screen<'_>) -> Markup {
+pub(super) fn page(screen: &Screen<'_>) -> Html {
     let loaded = screen.app.polled("/kontiki/v1/status", STATUS_INTERVAL);
     let status = loaded.clone().and_then(Result::ok).unwrap_or_default();
     let usage = screen
@@ -41,7 +41,7 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
     }
 }
 
-fn attention(screen: &Screen<'_>, caches: &Caches, status: &Overview) -> Markup {
+fn attention(screen: &Screen<'_>, caches: &Caches, status: &Overview) -> Html {
     let reported = status.report.as_ref().map_or(&[][..], |it| &it.problems);
     let namespace = if caches.pods().is_narrowed {
         &*screen.app.namespace
@@ -111,7 +111,7 @@ fn attention(screen: &Screen<'_>, caches: &Caches, status: &Overview) -> Markup 
     }
 }
 
-fn figures(caches: &Caches, status: &Overview) -> Markup {
+fn figures(caches: &Caches, status: &Overview) -> Html {
     let count = |items: &mut dyn Iterator<Item = &Item>, is_ready: fn(&Item) -> bool| {
         let (ready, all) = items.fold((0, 0), |(ready, all), item| {
             (ready + usize::from(is_ready(item)), all + 1)
@@ -150,7 +150,7 @@ fn figures(caches: &Caches, status: &Overview) -> Markup {
     html! { @for (label, value) in tiles { div { span.quiet { (label) } strong { (value) } } } }
 }
 
-fn servers(status: &Overview) -> Markup {
+fn servers(status: &Overview) -> Html {
     if let Some(why) = &status.error {
         return empty(why);
     }
@@ -175,7 +175,7 @@ fn servers(status: &Overview) -> Markup {
     )
 }
 
-fn role(state: &str) -> Markup {
+fn role(state: &str) -> Html {
     let health = match state {
         "leader" => Health::Good,
         "follower" => Health::Done,
@@ -185,7 +185,7 @@ fn role(state: &str) -> Markup {
     badge(health, state)
 }
 
-fn nodes(screen: &Screen<'_>, caches: &Caches, usage: &NodeMetricsList) -> Markup {
+fn nodes(screen: &Screen<'_>, caches: &Caches, usage: &NodeMetricsList) -> Html {
     let mut nodes: Vec<_> = caches.nodes().items.values().collect();
     match &caches.nodes().state {
         None => return screen.loading(),
@@ -215,7 +215,7 @@ fn nodes(screen: &Screen<'_>, caches: &Caches, usage: &NodeMetricsList) -> Marku
     }
 }
 
-fn node(node: &Item, used: Option<Amounts>, mut pods: Vec<&Item>) -> Markup {
+fn node(node: &Item, used: Option<Amounts>, mut pods: Vec<&Item>) -> Html {
     pods.sort_by_key(|pod| pod.health);
     let gauge = |label: &str, used: Option<i64>, whole: i64, shown: fn(i64) -> String| {
         let part = used.unwrap_or(0);

@@ -4,7 +4,7 @@ use http::StatusCode;
 use kontiki_admin::api::Failure;
 use kontiki_admin::plan::{pods, summary};
 use kontiki_control::plan::Plan;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{diff, empty};
 use super::{Page, Section};
@@ -63,7 +63,7 @@ pub(crate) fn plan(target: &Target, draft: &Draft, plan: &Plan, planned: &str) -
     )
 }
 
-fn form(target: &Target, draft: &Draft, fields: &Markup) -> Markup {
+fn form(target: &Target, draft: &Draft, fields: &Html) -> Html {
     html! { form method="post" action=(target.link_to("/edit", &[])) {
         input type="hidden" name="shown" value=(draft.shown);
         input type="hidden" name="uid" value=(draft.uid);

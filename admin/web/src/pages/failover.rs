@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kontiki_admin::api;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::Screen;
 use super::parts::{badge, empty, table};
@@ -17,7 +17,7 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 /// A segment that takes less than this share of the timeline's width has no label.
 const LABEL_PERCENT_MIN: f64 = 5.0;
 
-pub(super) fn page(screen: &Screen<'_>, drill: &Drill) -> Markup {
+pub(super) fn page(screen: &Screen<'_>, drill: &Drill) -> Html {
     // As a feed, the drill runs only while a page keeps asking for it.
     screen.app.feed::<(), _>("drill", |app| async move {
         if let Some(drill) = &app.drill {
@@ -51,7 +51,7 @@ pub(super) fn page(screen: &Screen<'_>, drill: &Drill) -> Markup {
     }
 }
 
-fn process(name: &str, state: State, is_leader: bool) -> Markup {
+fn process(name: &str, state: State, is_leader: bool) -> Html {
     let pause = if state == State::Paused {
         ("resume", "Resume")
     } else {
@@ -95,7 +95,7 @@ fn verb(action: Action) -> &'static str {
     }
 }
 
-fn lanes(record: &Record, now: Instant) -> Markup {
+fn lanes(record: &Record, now: Instant) -> Html {
     let x = |time: Instant| (100.0 - (now - time).div_duration_f64(WINDOW) * 100.0).max(0.0);
     let segment = |begin: Instant, end: Instant, class: &str, label: &str| {
         // In percent. The minimum keeps a short span visible.
@@ -157,7 +157,7 @@ fn spans<T>(lane: &Lane<T>, now: Instant) -> impl Iterator<Item = (Instant, Inst
         .map(|((begin, value), end)| (*begin, end, value))
 }
 
-fn faults(record: &Record, now: Instant) -> Markup {
+fn faults(record: &Record, now: Instant) -> Html {
     let recent = spans(&record.faults, now)
         .filter(|(begin, ..)| now - *begin < WINDOW)
         .collect::<Vec<_>>();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use kontiki_admin::diagnosis::{Diagnosis, Finding, Name, diagnose};
 use kontiki_control::history::Verb;
 use kontiki_rules::keywords::{Keyword, KindName};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{badge, diff};
 use super::{Screen, history};
@@ -43,7 +43,7 @@ fn target(
     Target::new(collection, &object.namespace, &object.name)
 }
 
-pub(super) fn line(finding: &Finding) -> Markup {
+pub(super) fn line(finding: &Finding) -> Html {
     html! { li {
         (badge(Health::Bad, finding.cause.label()))
         a href=(target(finding).link()) { (finding.object) }
@@ -51,7 +51,7 @@ pub(super) fn line(finding: &Finding) -> Markup {
     } }
 }
 
-pub(super) fn about(screen: &Screen<'_>, object: &Name) -> Markup {
+pub(super) fn about(screen: &Screen<'_>, object: &Name) -> Html {
     let namespace = if KindName::Namespace.is(&object.kind) {
         &object.name
     } else {
@@ -65,7 +65,7 @@ pub(super) fn about(screen: &Screen<'_>, object: &Name) -> Markup {
     } }
 }
 
-fn explanation(screen: &Screen<'_>, finding: &Finding, asked: &Name) -> Markup {
+fn explanation(screen: &Screen<'_>, finding: &Finding, asked: &Name) -> Html {
     let pod = if KindName::Pod.is(&asked.kind) {
         None
     } else {

@@ -10,7 +10,7 @@ use kontiki_admin::{api, undo};
 use kontiki_control::history::{
     Change, Changes, Point, Recovery, Subject, Undo, UndoRequest, Verb,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ const AUTHORS: [(&str, &str); 2] = [("", "By users"), ("all", "By users and cont
 
 /// Rendered once for each answer, because diffs are too slow for each frame.
 struct Timeline {
-    entries: Vec<Markup>,
+    entries: Vec<Html>,
     is_truncated: bool,
     is_off: bool,
 }
@@ -122,7 +122,7 @@ pub(super) fn undo_link(
     }
 }
 
-pub(super) fn page(screen: &Screen<'_>) -> Markup {
+pub(super) fn page(screen: &Screen<'_>) -> Html {
     let query: HistoryQuery = screen.query();
     let subject = query.subject();
     let HistoryQuery { since, by, .. } = &query;
@@ -145,11 +145,11 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
 }
 
 /// Renders the latest changes of one object.
-pub(super) fn latest(screen: &Screen<'_>, subject: &Subject, count: usize) -> Markup {
+pub(super) fn latest(screen: &Screen<'_>, subject: &Subject, count: usize) -> Html {
     timeline(screen, path(subject, "", count), true)
 }
 
-fn timeline(screen: &Screen<'_>, path: String, is_single: bool) -> Markup {
+fn timeline(screen: &Screen<'_>, path: String, is_single: bool) -> Html {
     let timeline = screen.app.feed(&path.clone(), move |app| {
         let path = path.clone();
         async move {
@@ -199,7 +199,7 @@ fn timeline(screen: &Screen<'_>, path: String, is_single: bool) -> Markup {
     })
 }
 
-fn entry(change: &Change, is_single: bool, is_latest: bool) -> Markup {
+fn entry(change: &Change, is_single: bool, is_latest: bool) -> Html {
     let Change {
         version,
         time,

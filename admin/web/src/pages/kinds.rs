@@ -1,7 +1,7 @@
 //! Any kind, custom ones too, as the table that the API server makes for `kubectl get`.
 
 use kontiki_admin::api;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -15,11 +15,11 @@ const ROWS_PER_PAGE: usize = 50;
 /// The most rows of all pages together, of a search, and of a sorted table.
 const ROWS_MAX: usize = 2000;
 
-pub(super) fn page(screen: &Screen<'_>) -> Markup {
+pub(super) fn page(screen: &Screen<'_>) -> Html {
     html! { h1 { "Kinds" } (screen.show(discovery::kinds(screen), |kinds| chosen(screen, kinds))) }
 }
 
-fn chosen(screen: &Screen<'_>, kinds: &[Kind]) -> Markup {
+fn chosen(screen: &Screen<'_>, kinds: &[Kind]) -> Html {
     let ObjectQuery { kind, .. } = screen.query();
     let listing: Listing = screen.query();
     let namespace = listing.namespace.as_str();
@@ -119,7 +119,7 @@ fn shown(cell: &Value) -> String {
     }
 }
 
-fn rows(listing: &Listing, kind: &Kind, listed: &Value) -> Markup {
+fn rows(listing: &Listing, kind: &Kind, listed: &Value) -> Html {
     let table = Table::deserialize(listed).unwrap_or_default();
     let (heads, mut found) = read(kind, &table);
     let query = listing.search.to_lowercase();
@@ -194,7 +194,7 @@ fn rows(listing: &Listing, kind: &Kind, listed: &Value) -> Markup {
     }
 }
 
-fn line(kind: &Kind, row: &Row<'_>, width: usize) -> Markup {
+fn line(kind: &Kind, row: &Row<'_>, width: usize) -> Html {
     let target = kind.target(row.namespace, row.name);
     let name_at = usize::from(kind.is_namespaced);
     // With an id, a new row does not make the script rewrite all below it.

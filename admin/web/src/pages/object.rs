@@ -12,7 +12,7 @@ use kontiki_control::secrets::Values;
 use kontiki_rules::text::escaped;
 use kontiki_schema::apply::without_managed_fields;
 use kontiki_schema::typed::{self, apps_v1, core_v1};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::discovery::{self, Kind};
@@ -33,7 +33,7 @@ const RESTARTABLE: [&str; 3] = [
     "apps/v1/daemonsets",
 ];
 
-pub(super) fn page(screen: &Screen<'_>, target: &Target) -> Markup {
+pub(super) fn page(screen: &Screen<'_>, target: &Target) -> Html {
     // Asked first, so that it loads beside the kinds.
     let collection = api::collection_path(&target.collection, &target.namespace);
     let listed = screen.app.listed(
@@ -134,7 +134,7 @@ fn details(
     kind: &Kind,
     kinds: &[Kind],
     object: &Value,
-) -> Markup {
+) -> Html {
     let metadata = typed::metadata(object);
     let is_pod = target.collection == PODS;
     let created = metadata
@@ -170,7 +170,7 @@ fn details(
     }
 }
 
-fn actions(target: &Target, kind: &Kind, object: &Value) -> Markup {
+fn actions(target: &Target, kind: &Kind, object: &Value) -> Html {
     let action = |name| {
         target.link_to(
             "/act",
@@ -217,7 +217,7 @@ fn yaml(kind: &Kind, object: &Value) -> String {
         .collect()
 }
 
-fn events(screen: &Screen<'_>, target: &Target, kind: &Kind, hidden: Loaded<Values>) -> Markup {
+fn events(screen: &Screen<'_>, target: &Target, kind: &Kind, hidden: Loaded<Values>) -> Html {
     let selector = format!(
         "involvedObject.kind={},involvedObject.name={}",
         kind.name,

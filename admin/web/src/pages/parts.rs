@@ -4,7 +4,7 @@ use kontiki_admin::api::Failure;
 use kontiki_admin::diagnosis::Name;
 use kontiki_admin::diff::Mark;
 use kontiki_admin::{api, diff};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use crate::item::{Health, Item};
@@ -22,15 +22,15 @@ pub(super) fn class(health: Health) -> &'static str {
     }
 }
 
-pub(super) fn badge(health: Health, text: &str) -> Markup {
+pub(super) fn badge(health: Health, text: &str) -> Html {
     html! { span class={ "badge " (class(health)) } { (text) } }
 }
 
-pub(super) fn empty(text: &str) -> Markup {
+pub(super) fn empty(text: &str) -> Html {
     html! { p.empty { (text) } }
 }
 
-pub(super) fn failure(why: &Failure) -> Markup {
+pub(super) fn failure(why: &Failure) -> Html {
     let (class, lead) = match why.code {
         Some(401 | 403) => ("done", "Your kubeconfig does not allow this. "),
         _ if why.is_passing() => ("bad", "No answer; trying again. "),
@@ -40,7 +40,7 @@ pub(super) fn failure(why: &Failure) -> Markup {
 }
 
 /// A bar, filled by `part` of `whole`.
-pub(super) fn bar(health: Health, part: i64, whole: i64) -> Markup {
+pub(super) fn bar(health: Health, part: i64, whole: i64) -> Html {
     let percent = if whole > 0 {
         (part as f64 / whole as f64 * 100.0).clamp(0.0, 100.0)
     } else {
@@ -63,7 +63,7 @@ pub(super) fn link(item: &Item) -> String {
 
 /// A choice among `options`, each a value and its label. The chosen value is offered even if it is
 /// not among them.
-pub(super) fn select(name: &str, label: &str, chosen: &str, options: &[(&str, &str)]) -> Markup {
+pub(super) fn select(name: &str, label: &str, chosen: &str, options: &[(&str, &str)]) -> Html {
     let missing = options
         .iter()
         .all(|(value, _)| *value != chosen)
@@ -76,7 +76,7 @@ pub(super) fn select(name: &str, label: &str, chosen: &str, options: &[(&str, &s
 }
 
 /// A box that scrolls sideways on a narrow screen, also by keyboard.
-pub(super) fn table(label: &str, heads: &[&str], rows: &Markup) -> Markup {
+pub(super) fn table(label: &str, heads: &[&str], rows: &Html) -> Html {
     table_under(
         label,
         &html! { @for head in heads { th scope="col" { (head) } } },
@@ -84,7 +84,7 @@ pub(super) fn table(label: &str, heads: &[&str], rows: &Markup) -> Markup {
     )
 }
 
-pub(super) fn table_under(label: &str, heads: &Markup, rows: &Markup) -> Markup {
+pub(super) fn table_under(label: &str, heads: &Html, rows: &Html) -> Html {
     html! { div.scroll tabindex="0" role="region" aria-label=(label) { table {
         thead { tr { (heads) } }
         tbody { (rows) }
@@ -92,7 +92,7 @@ pub(super) fn table_under(label: &str, heads: &Markup, rows: &Markup) -> Markup 
 }
 
 /// Links to the neighbours of page `number`, which counts from 1.
-pub(super) fn pager(number: usize, last: usize, to_page: impl Fn(&str) -> String) -> Markup {
+pub(super) fn pager(number: usize, last: usize, to_page: impl Fn(&str) -> String) -> Html {
     html! { @if last > 1 { nav #pages .row aria-label="Result pages" {
         @if number > 1 { a href=(to_page(&(number - 1).to_string())) rel="prev" { "Previous" } }
         span.quiet { "Page " (number) " of " (last) }
@@ -100,7 +100,7 @@ pub(super) fn pager(number: usize, last: usize, to_page: impl Fn(&str) -> String
     } } }
 }
 
-pub(super) fn diff(before: &Value, after: &Value) -> Markup {
+pub(super) fn diff(before: &Value, after: &Value) -> Html {
     let lines = diff::lines(before, after);
     html! { @if !lines.is_empty() { pre.diff {
         @for line in lines.iter().take(DIFF_LINES_MAX) {

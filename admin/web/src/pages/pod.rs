@@ -10,7 +10,7 @@ use kontiki_rules::keywords::{Keyword, PodPhase};
 use kontiki_scheduler::explain::explain;
 use kontiki_scheduler::io::{read_cluster, read_pod};
 use kontiki_schema::typed::core_v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::Screen;
@@ -35,7 +35,7 @@ fn item(pod: &Value) -> Item {
         .unwrap_or_default()
 }
 
-pub(super) fn facts(pod: &Value) -> Markup {
+pub(super) fn facts(pod: &Value) -> Html {
     let item = item(pod);
     html! {
         (badge(item.health, &item.status))
@@ -46,7 +46,7 @@ pub(super) fn facts(pod: &Value) -> Markup {
     }
 }
 
-pub(super) fn shell_buttons(pod: &Value) -> Markup {
+pub(super) fn shell_buttons(pod: &Value) -> Html {
     let pod = core_v1::Pod::of(pod);
     let metadata = pod.metadata();
     let status = pod.status();
@@ -69,7 +69,7 @@ pub(super) fn shell_buttons(pod: &Value) -> Markup {
     } }
 }
 
-pub(super) fn sections(screen: &Screen<'_>, pod: &Value) -> Markup {
+pub(super) fn sections(screen: &Screen<'_>, pod: &Value) -> Html {
     let item = item(pod);
     html! {
         @if item.node.is_empty() { section #why { h2 { "Why it is pending" } (why(screen, &item)) } }
@@ -81,7 +81,7 @@ pub(super) fn sections(screen: &Screen<'_>, pod: &Value) -> Markup {
     }
 }
 
-fn why(screen: &Screen<'_>, item: &Item) -> Markup {
+fn why(screen: &Screen<'_>, item: &Item) -> Html {
     let namespace = item.namespace.clone();
     let name = item.name.clone();
     let explanation = screen
@@ -112,7 +112,7 @@ fn specs(pod: &Value) -> impl Iterator<Item = core_v1::Container<'_>> {
         .chain(ephemeral)
 }
 
-fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
+fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Html {
     let path = format!(
         "/apis/metrics.k8s.io/v1beta1/namespaces/{}/pods/{}",
         encoded(&item.namespace),
@@ -161,14 +161,14 @@ fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
     )
 }
 
-fn last_end(screen: &Screen<'_>, status: core_v1::ContainerStatus<'_>) -> Markup {
+fn last_end(screen: &Screen<'_>, status: core_v1::ContainerStatus<'_>) -> Html {
     html! { @if let Some(end) = status.last_state().terminated().present() { span.quiet title=(end.message()) {
         ", last after " (end.reason()) " with exit code " (end.exit_code())
         @if let Some(time) = end.finished_at().and_then(|time| time.parse().ok()) { ", " (screen.age(time)) " ago" }
     } } }
 }
 
-fn state(status: core_v1::ContainerStatus<'_>) -> Markup {
+fn state(status: core_v1::ContainerStatus<'_>) -> Html {
     let state = status.state();
     match state.terminated().present() {
         Some(end) if end.exit_code() == 0 => badge(Health::Done, "Completed"),
@@ -183,7 +183,7 @@ fn state(status: core_v1::ContainerStatus<'_>) -> Markup {
     }
 }
 
-fn log(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
+fn log(screen: &Screen<'_>, item: &Item, pod: &Value) -> Html {
     let LogQuery {
         container,
         previous,
@@ -223,7 +223,7 @@ fn log(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
     }
 }
 
-fn start(screen: &Screen<'_>, item: &Item) -> Markup {
+fn start(screen: &Screen<'_>, item: &Item) -> Html {
     let namespace = item.namespace.clone();
     let name = item.name.clone();
     let stages = screen
@@ -254,7 +254,7 @@ fn start(screen: &Screen<'_>, item: &Item) -> Markup {
     screen.show(stages, |stages| waterfall(stages))
 }
 
-fn waterfall(stages: &[Stage]) -> Markup {
+fn waterfall(stages: &[Stage]) -> Html {
     let ms = |index: usize| stages[index].1.duration_since(stages[0].1).as_millis_f64();
     let percent =
         |index: usize| (ms(index) / ms(stages.len() - 1).max(0.001) * 100.0).clamp(0.0, 99.6);

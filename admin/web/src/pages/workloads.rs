@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use kontiki_admin::api;
 use kontiki_control::history::Subject;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{badge, bar, empty, failure, link, pager, search_link, select};
 use super::{Listing, Screen, history};
@@ -51,7 +51,7 @@ struct Forest<'a> {
     children_max: usize,
 }
 
-pub(super) fn page(screen: &Screen<'_>) -> Markup {
+pub(super) fn page(screen: &Screen<'_>) -> Html {
     let caches = screen.app.caches();
     let listing: Listing = screen.query();
     let namespace = listing.namespace.as_str();
@@ -192,7 +192,7 @@ impl Forest<'_> {
         }
     }
 
-    fn root(&self, root: &Item) -> Markup {
+    fn root(&self, root: &Item) -> Html {
         let subject = Subject {
             resource: root.kind.name().to_lowercase(),
             namespace: root.namespace.clone(),
@@ -219,7 +219,7 @@ impl Forest<'_> {
     }
 
     /// Below a match, everything is shown.
-    fn branches(&self, owner: &Item, is_matched: bool) -> Markup {
+    fn branches(&self, owner: &Item, is_matched: bool) -> Html {
         let is_retired = |child: &Item| {
             child.kind == Kind::ReplicaSet && child.wanted == 0 && self.below(child).is_empty()
         };
@@ -255,6 +255,6 @@ impl Forest<'_> {
     }
 }
 
-fn progress(item: &Item) -> Markup {
+fn progress(item: &Item) -> Html {
     html! { (bar(item.health, item.ready, item.wanted)) span { (item.ready) "/" (item.wanted) } }
 }

@@ -6,7 +6,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use kontiki_api::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::access::Connection;
 use crate::connection::persist;

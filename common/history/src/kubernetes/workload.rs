@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::record::{CONFLICT, NOT_FOUND};
 use super::{Content, ListForm, Mark, Name, Object, Outcome, Request, ResourceVersion, Response};
@@ -18,7 +18,7 @@ const MARKS_PER_CLIENT: u64 = 1_000_000_000;
 /// As in client-go.
 const RETRIES_MAX: u32 = 10;
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Workload {
     random: StdRng,
     /// The objects for which all clients contend.

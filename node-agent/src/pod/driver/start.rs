@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerUser, LinuxContainerUser, P
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::images::HOST_IMAGE;
 use kube::ResourceExt as _;
-use rand::RngCore as _;
+use rand::Rng as _;
 
 use super::context::Context;
 use super::volumes::{block, look_up, look_up_mounted, make_missing_host_paths, probe_shares};

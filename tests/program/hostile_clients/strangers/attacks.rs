@@ -2,7 +2,7 @@
 
 use std::iter::once;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kontiki_history::{Client, Delivery, Revision, Watch};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;

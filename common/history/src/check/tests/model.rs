@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::{
     Delivery, Event, History, Key, KeyValue, LeaseId, Mix, Operation, Outcome, Previous, Replica,

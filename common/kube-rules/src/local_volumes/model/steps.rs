@@ -1,7 +1,7 @@
 //! What users, the controller and the commands do. A step that is refused or killed returns `None`.
 
 use k8s_openapi::jiff::SignedDuration;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 
 use super::node::{Content, path};

@@ -1,3 +1,0 @@
-//! What earlier releases exported here, and has moved.
-
-pub use crate::storage as etcd;

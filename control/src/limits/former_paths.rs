@@ -1,7 +1,0 @@
-//! What earlier releases exported here, and has moved.
-
-pub use super::{
-    WATCH_WINDOW_AGE_MAX as HISTORY_AGE_MAX, WATCH_WINDOW_BYTES_MAX as HISTORY_BYTES_MAX,
-    WATCH_WINDOW_CHANGES_MAX as HISTORY_CHANGES_MAX,
-    WATCH_WINDOW_CHANGES_MIN as HISTORY_CHANGES_MIN,
-};

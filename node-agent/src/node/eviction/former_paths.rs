@@ -1,5 +1,0 @@
-//! What earlier releases exported here, and has moved.
-
-pub use crate::eviction::{
-    Cause, ContainerUse, DiskUse, EVICTED, Eviction, PodUse, images, is_critical, threshold,
-};
