@@ -39,6 +39,8 @@ mod lease_tests;
 mod lock_tests;
 mod network;
 mod operator;
+mod overload;
+mod overload_tests;
 mod plan;
 mod planted;
 mod progress;

@@ -17,7 +17,7 @@ use super::timeline::{fail, note};
 use crate::edge::{self, EdgeConfig};
 use crate::ids::{ClusterId, MemberId};
 use crate::io::disk::simulated::SimulatedDisk;
-use crate::member::{Member, MemberConfig, Peer, StartError};
+use crate::member::{Member, MemberConfig, MemberStatus, Peer, StartError};
 use crate::url::Address;
 
 /// Machines that join later are numbered below this too.
@@ -149,8 +149,7 @@ impl Cluster {
 
     /// The newest term that any member knows.
     pub(super) fn term(&self) -> u64 {
-        let term =
-            |machine: &Rc<Machine>| Some(machine.serving.borrow().as_ref()?.member.status().term.0);
+        let term = |machine: &Rc<Machine>| Some(machine.status()?.term.0);
         self.machines().iter().filter_map(term).max().unwrap_or(0)
     }
 
@@ -177,6 +176,11 @@ impl Cluster {
 impl Machine {
     pub(super) fn process(&self) -> Rc<Process> {
         self.process.borrow().clone()
+    }
+
+    /// `None` unless its member serves.
+    pub(super) fn status(&self) -> Option<MemberStatus> {
+        Some(self.serving.borrow().as_ref()?.member.status())
     }
 
     /// The links from this machine, and those to it.

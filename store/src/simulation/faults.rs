@@ -10,6 +10,7 @@ use super::cluster::{Cluster, Machine, Serving};
 use super::executor::{below, between, millis, now, one_in};
 use super::images;
 use super::network::{Bottleneck, Link};
+use super::overload::Load;
 use super::task::spawn_local;
 use super::time::{reach, sleep, timeout};
 use super::timeline::{count, note};
@@ -52,6 +53,8 @@ listed! {
         SilentConnections,
         SmallMtu,
         Throttle,
+        /// Clients send more large values than the links of a machine carry.
+        Burst,
         Delay,
         Reset,
         /// A member sees its connections reset, and the others read from them for a while.
@@ -201,6 +204,12 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
         Fault::Throttle => {
             let rate = Bottleneck::BytesPerSecond(500 + below(10_000) as u32);
             switch.narrow(&links[below(2) as usize], rate, length).await;
+        }
+        Fault::Burst => {
+            let load = Load::of_burst();
+            let writes = load.offer(|| cluster.any(), length);
+            let links = &links[below(2) as usize];
+            switch.share(links, load.bytes_per_second, writes).await;
         }
         Fault::Isolation => switch.block(&links.concat(), length).await,
         Fault::SplitOff => {

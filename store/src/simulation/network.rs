@@ -1,12 +1,13 @@
 //! TCP between simulated machines. Bytes are delayed, throttled, held back by partitions or for
-//! their size, lost on silent connections and cut off by resets, never reordered.
+//! their size, lost on silent connections and cut off by resets, never reordered. A writer waits
+//! while its socket is full.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -21,6 +22,10 @@ use crate::io::network::{Listener, Network, Stream};
 use crate::url::Address;
 
 const RETRANSMIT: Duration = Duration::from_millis(50);
+/// What a connection holds in one direction until the other end reads.
+const SOCKET_BYTES: usize = 512 << 10;
+/// The connections of a [`Wire`] take turns of about 5 ms.
+const TURNS_PER_SECOND: u32 = 200;
 
 /// The direction from one machine to another.
 pub(super) type Link = (usize, usize);
@@ -40,6 +45,9 @@ struct State {
     queues: BTreeMap<Link, Duration>,
     /// The bottlenecks, with the time at which each ends.
     bottlenecks: BTreeMap<Link, (Bottleneck, Duration)>,
+    wires: BTreeMap<Link, Arc<Mutex<Wire>>>,
+    /// The bytes that have been sent over each link.
+    carried: BTreeMap<Link, u64>,
     listeners: BTreeMap<usize, mpsc::UnboundedSender<Socket>>,
     pipes: Vec<Weak<Mutex<Pipe>>>,
 }
@@ -52,6 +60,25 @@ pub(super) enum Bottleneck {
     BytesPerSecond(u32),
 }
 
+/// A bandwidth that all connections over some links share.
+struct Wire {
+    bytes_per_second: u32,
+    busy_until: Duration,
+}
+
+impl Wire {
+    fn turn_bytes(&self) -> usize {
+        (self.bytes_per_second / TURNS_PER_SECOND) as usize
+    }
+
+    /// When the wire has let a segment through that is ready at `start`.
+    fn pass(&mut self, start: Duration, size: usize) -> Duration {
+        let length = Duration::from_secs(size as u64) / self.bytes_per_second;
+        self.busy_until = self.busy_until.max(start) + length;
+        self.busy_until
+    }
+}
+
 /// One direction of a connection.
 #[derive(Default)]
 struct Pipe {
@@ -62,17 +89,18 @@ struct Pipe {
     is_silent: bool,
     /// The segments, each with the time of arrival. An empty one is the end of the stream.
     segments: VecDeque<(Duration, Bytes)>,
+    unread_bytes: usize,
     /// When a bottleneck has let the last segment through.
     busy_until: Duration,
     is_reset: bool,
     reader: Option<Waker>,
+    writer: Option<Waker>,
 }
 
 impl Pipe {
     fn wake(&mut self) {
-        if let Some(reader) = self.reader.take() {
-            reader.wake();
-        }
+        let waiting = [self.reader.take(), self.writer.take()];
+        waiting.into_iter().flatten().for_each(Waker::wake);
     }
 }
 
@@ -143,9 +171,44 @@ impl Switch {
         sleep(length).await;
     }
 
+    /// Lets these links share one bandwidth while `during` runs.
+    pub(super) async fn share<T>(
+        &self,
+        links: &[Link],
+        bytes_per_second: u32,
+        during: impl Future<Output = T>,
+    ) -> T {
+        let wire = Arc::new(Mutex::new(Wire {
+            bytes_per_second,
+            busy_until: now(),
+        }));
+        let wired = links.iter().map(|link| (*link, wire.clone()));
+        self.0.lock().wires.extend(wired);
+
+        let output = during.await;
+        let wires = &mut self.0.lock().wires;
+        wires.retain(|_, other| !Arc::ptr_eq(other, &wire));
+        output
+    }
+
+    /// The bytes that have been sent over these links so far.
+    pub(super) fn carried(&self, links: &[Link]) -> u64 {
+        let carried = &self.0.lock().carried;
+        links.iter().filter_map(|link| carried.get(link)).sum()
+    }
+
+    fn wire(&self, link: Link) -> Option<Arc<Mutex<Wire>>> {
+        self.0.lock().wires.get(&link).cloned()
+    }
+
     /// When a segment of `size` bytes leaves, if it is sent now.
     fn departure(&self, pipe: &Pipe, size: usize) -> Duration {
-        let start = pipe.busy_until.max(now());
+        let mut start = pipe.busy_until.max(now());
+        // A segment that is held up already must not hold up the other connections.
+        if let Some(wire) = self.wire(pipe.link) {
+            start = start.max(wire.lock().pass(now(), size));
+        }
+
         let passed = match self.0.lock().bottlenecks.get(&pipe.link) {
             Some(&(Bottleneck::Mtu(mtu), end)) if size > mtu => end,
             Some(&(Bottleneck::BytesPerSecond(rate), end)) => {
@@ -328,6 +391,31 @@ struct Socket {
 }
 
 impl Socket {
+    /// How many bytes the next segment may have.
+    fn poll_room(&self, context: &Context<'_>) -> Poll<usize> {
+        let mut pipe = self.outgoing.lock();
+        let room = SOCKET_BYTES - pipe.unread_bytes;
+        if pipe.is_reset {
+            // The write is going to fail.
+            return Poll::Ready(room);
+        }
+        if room == 0 {
+            pipe.writer = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+
+        match self.switch.wire(pipe.link) {
+            None => Poll::Ready(room),
+            Some(wire) if pipe.busy_until <= now() => {
+                Poll::Ready(room.min(wire.lock().turn_bytes()))
+            }
+            Some(_) => {
+                wake_at(pipe.busy_until, context.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+
     fn send(&self, bytes: Bytes) -> io::Result<()> {
         let mut pipe = self.outgoing.lock();
         if pipe.is_reset {
@@ -336,6 +424,8 @@ impl Socket {
 
         pipe.busy_until = self.switch.departure(&pipe, bytes.len());
         let arrival = pipe.busy_until + self.switch.travel_time(pipe.link);
+        *self.switch.0.lock().carried.entry(pipe.link).or_default() += bytes.len() as u64;
+        pipe.unread_bytes += bytes.len();
         pipe.segments.push_back((arrival, bytes));
         if let Some(reader) = pipe.reader.take() {
             wake_at(arrival, reader);
@@ -380,6 +470,11 @@ impl AsyncRead for Socket {
                 if length > 0 && bytes.is_empty() {
                     pipe.segments.pop_front();
                 }
+
+                pipe.unread_bytes -= length;
+                if let Some(writer) = pipe.writer.take() {
+                    writer.wake();
+                }
                 return Poll::Ready(Ok(()));
             }
             None => pipe.reader = Some(context.waker().clone()),
@@ -391,15 +486,16 @@ impl AsyncRead for Socket {
 impl AsyncWrite for Socket {
     fn poll_write(
         self: Pin<&mut Self>,
-        _: &mut Context<'_>,
+        context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Poll::Ready(if bytes.is_empty() {
-            Ok(0)
-        } else {
-            self.send(Bytes::copy_from_slice(bytes))
-                .map(|()| bytes.len())
-        })
+        if bytes.is_empty() {
+            return Poll::Ready(Ok(0));
+        }
+
+        let length = bytes.len().min(ready!(self.poll_room(context)));
+        let sent = self.send(Bytes::copy_from_slice(&bytes[..length]));
+        Poll::Ready(sent.map(|()| length))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

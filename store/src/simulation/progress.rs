@@ -16,6 +16,7 @@ use super::executor::{below, now, one_in};
 use super::faults::both_ways;
 use super::images::{self, Intent};
 use super::network::Bottleneck;
+use super::overload::Overload;
 use super::plan::RECOVERY_MAX;
 use super::time::{reach, sleep, timeout};
 use super::timeline::{count, note};
@@ -68,6 +69,8 @@ listed! {
         Rollback,
         /// The queues to and from one machine fill up, slowly enough for its timeouts to follow.
         Bufferbloat,
+        /// Clients send ten times what a slow link carries.
+        Overload,
     }
 }
 
@@ -112,7 +115,7 @@ pub(super) async fn check(
 
     let fault = async {
         match lasting {
-            Lasting::Distance | Lasting::Clone | Lasting::Rollback => {}
+            Lasting::Distance | Lasting::Clone | Lasting::Rollback | Lasting::Overload => {}
             Lasting::BlackHole => {
                 switch
                     .narrow(&links.concat(), Bottleneck::Mtu(MTU), length)
@@ -155,6 +158,7 @@ pub(super) async fn check(
         match lasting {
             Lasting::Distance => trial.move_apart().await,
             Lasting::Silence | Lasting::LongPartition => Ok(()),
+            Lasting::Overload => Overload::draw(cluster).check(cluster).await,
             Lasting::Clone => trial.clone_machine(&target).await,
             Lasting::Rollback => trial.roll_back(&target).await,
             _ => {

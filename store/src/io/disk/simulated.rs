@@ -37,6 +37,8 @@ struct Device {
 pub struct Faults {
     /// Syncs take between half and one and a half times as long.
     pub sync_time: Duration,
+    /// Each write takes the time that its bytes need.
+    pub bytes_per_second: Option<u32>,
     pub is_full: bool,
     pub fails_next_sync: bool,
     /// One rename, removal or sync of a directory fails, after so many others.
@@ -86,10 +88,12 @@ impl Device {
 
         if simulation::is_running() {
             let sync_time = self.faults.sync_time;
-            let took = if is_sync {
-                simulation::between(sync_time / 2, sync_time * 3 / 2)
-            } else {
-                CALL_TIME
+            let took = match (&operation, self.faults.bytes_per_second) {
+                _ if is_sync => simulation::between(sync_time / 2, sync_time * 3 / 2),
+                (Operation::Write { bytes, .. }, Some(rate)) => {
+                    Duration::from_secs(bytes.len() as u64) / rate
+                }
+                _ => CALL_TIME,
             };
             self.busy_until = self.busy_until.max(now()) + took;
         }

@@ -1,0 +1,153 @@
+//! Stories of more load than a link or a disk carries.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::campaign::calm;
+use super::cluster::{Cluster, Machine, POLL};
+use super::executor::now;
+use super::overload::{
+    NARROWS, Narrow, Overload, SLOWEST_BYTES_PER_SECOND, await_small_write, commit_index, write,
+};
+use super::plan::{Plan, RECOVERY_MAX};
+use super::stories::{MOMENT, check_on};
+use super::time::{sleep, timeout};
+use super::timeline::{self, note};
+use super::{executor, operator};
+use crate::member::Tuning;
+
+const MEGABYTE: usize = 1_000_000;
+
+/// The limits of a real member, with which nobody needs a snapshot here.
+fn roomy() -> Plan {
+    Plan {
+        latency: Duration::from_micros(500),
+        sync_time: Duration::from_millis(2),
+        tuning: Tuning {
+            segment_bytes: 1 << 20,
+            ..Tuning::default()
+        },
+        ..calm(0)
+    }
+}
+
+/// What the trial complains of. It may take longer than a story.
+fn complaint(overload: Overload) -> Option<String> {
+    let story = async move {
+        let cluster = Cluster::start(roomy());
+        operator::await_founders(&cluster).await;
+        sleep(MOMENT).await;
+        if let Err(complaint) = overload.check(&cluster).await {
+            timeline::fail(format!("{overload:?}: {complaint}"));
+        }
+    };
+
+    let (_, timeline) = timeline::record(|| executor::run(0, story));
+    let failure = timeline.failure?;
+    Some(format!("{}\n{failure}", timeline.lines.join("\n")))
+}
+
+fn assert_survived(narrow: Narrow, value_bytes: usize) {
+    let overload = Overload {
+        narrow,
+        bytes_per_second: SLOWEST_BYTES_PER_SECOND,
+        value_bytes,
+    };
+    if let Some(complaint) = complaint(overload) {
+        panic!("{complaint}");
+    }
+}
+
+#[test]
+fn most_of_what_fits_is_committed_wherever_the_slow_link_is() {
+    for narrow in NARROWS {
+        assert_survived(narrow, 100_000);
+    }
+}
+
+#[test]
+fn values_that_outlast_a_request_are_committed_over_a_slow_link() {
+    assert_survived(Narrow::FromLeader, MEGABYTE);
+    assert_survived(Narrow::FromFollower, 3 * MEGABYTE / 2);
+}
+
+#[test]
+fn small_values_are_committed_over_a_slow_link() {
+    assert_survived(Narrow::FromLeaderForAll, 4_000);
+}
+
+#[test]
+fn a_burst_that_fits_is_not_refused() {
+    check_on(roomy(), async |_, [leader, follower, _]| {
+        let burst = [&leader, &follower].into_iter().cycle().take(24);
+        let results = join_all(burst.map(|machine| write(machine, MEGABYTE, RECOVERY_MAX))).await;
+
+        note(format_args!("{results:?}"));
+        results.iter().all(Result::is_ok)
+    });
+}
+
+#[test]
+fn writes_work_soon_after_a_burst_that_does_not_fit() {
+    check_on(roomy(), async |cluster, [leader, ..]| {
+        let burst = async {
+            join_all((0..20).map(|_| write(&leader, MEGABYTE, RECOVERY_MAX))).await;
+            timeout(MOMENT, await_small_write(&leader)).await.is_ok()
+        };
+        let [from_leader, _] = leader.links();
+        cluster.switch.share(&from_leader, 1_000_000, burst).await
+    });
+}
+
+/// Whether `follower` catches up with at most 1.2 times the `missed` bytes.
+async fn catches_up_thriftily(cluster: &Cluster, follower: &Machine, missed: usize) -> bool {
+    let [_, to_follower] = follower.links();
+    let before = cluster.switch.carried(&to_follower);
+    let last = commit_index(cluster);
+
+    let caught_up = async {
+        while follower.status().is_none_or(|it| it.applied.0 < last) {
+            sleep(POLL).await;
+        }
+    };
+    let switch = &cluster.switch;
+    switch
+        .share(&to_follower, SLOWEST_BYTES_PER_SECOND, caught_up)
+        .await;
+
+    let sent = cluster.switch.carried(&to_follower) - before;
+    note(format_args!("{sent} bytes for {missed}, at {:?}", now()));
+    10 * sent <= 12 * missed as u64
+}
+
+async fn fill(machine: &Machine, values: usize, value_bytes: usize) {
+    for _ in 0..values {
+        write(machine, value_bytes, RECOVERY_MAX).await.unwrap();
+    }
+}
+
+#[test]
+fn a_follower_is_sent_what_it_has_missed_once() {
+    check_on(roomy(), async |cluster, [leader, follower, _]| {
+        follower.hold(fill(&leader, 8, MEGABYTE)).await;
+        catches_up_thriftily(cluster, &follower, 8 * MEGABYTE).await
+    });
+}
+
+/// A new leader has to search for the end of the follower's log.
+#[test]
+fn a_follower_is_sent_only_what_it_has_missed_by_a_new_leader() {
+    check_on(roomy(), async |cluster, [leader, follower, other]| {
+        fill(&leader, 150, 20_000).await;
+        let outage = async {
+            fill(&leader, 100, 20_000).await;
+            let handed_over = leader.call(async |it| it.member.transfer_leadership(None).await);
+            handed_over.unwrap().await.unwrap().unwrap();
+            await_small_write(&other).await;
+        };
+        follower.hold(outage).await;
+
+        catches_up_thriftily(cluster, &follower, 100 * 20_000).await
+    });
+}
