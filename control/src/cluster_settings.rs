@@ -104,7 +104,7 @@ pub async fn adopt(
                 tracing::warn!("changed --{flag} from {stored} to {given}; other servers follow at their next start");
             }),
             // The next round reads what has been stored.
-            Ok(_) | Err(StoreFailure::Unavailable(_) | StoreFailure::OutcomeUnknown(_)) => {
+            Ok(_) | Err(StoreFailure::Unavailable(_) | StoreFailure::OutcomeUnknown(_) | StoreFailure::Overloaded) => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }

@@ -364,6 +364,9 @@ fn failure(request: &Request, status: &Status) -> Outcome {
         (_, Code::NotFound) if status.message() == "etcdserver: requested lease not found" => {
             Outcome::Done(Response::NoSuchLease)
         }
+        (_, Code::ResourceExhausted) if status.message() == "etcdserver: too many requests" => {
+            Outcome::Refused(reason)
+        }
         _ => Outcome::Unknown(reason),
     }
 }

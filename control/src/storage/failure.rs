@@ -10,6 +10,7 @@ use super::TransportError;
 
 /// etcd's clients tell its errors apart by their whole text.
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 
 /// A failure of the store. Lost races are not failures: see [`super::Written`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,6 +22,10 @@ pub enum StoreFailure {
     /// A transaction may have taken effect, or may still do so. It must not be repeated.
     #[error("the write may or may not have taken effect: {0}")]
     OutcomeUnknown(String),
+    /// The store has refused a write that it could not commit in time. Only the client repeats it,
+    /// after a pause, or the retries would be the load.
+    #[error("the store is overloaded")]
+    Overloaded,
     /// The revision is no longer kept.
     #[error("the revision has been compacted")]
     Compacted,
@@ -58,7 +63,7 @@ impl StoreFailure {
             | Code::DataLoss
             | Code::PermissionDenied
             | Code::Unauthenticated => status.into(),
-            Code::ResourceExhausted if why == NO_SPACE => Self::NoSpace,
+            Code::ResourceExhausted if why == NO_SPACE || why == TOO_MANY_REQUESTS => status.into(),
             _ => Self::OutcomeUnknown(why),
         }
     }
@@ -81,6 +86,7 @@ impl From<Status> for StoreFailure {
             }
             // etcd has the same code for too many requests, and gRPC for a large message.
             Code::ResourceExhausted if message == NO_SPACE => Self::NoSpace,
+            Code::ResourceExhausted if message == TOO_MANY_REQUESTS => Self::Overloaded,
             // Depending on its timing, a broken connection surfaces as Unknown or Cancelled.
             Code::Unavailable
             | Code::DeadlineExceeded
@@ -101,6 +107,7 @@ impl From<StoreFailure> for ApiError {
             // Without `Retry-After`, with which client-go would send any request again. Kubernetes
             // answers 500 too.
             StoreFailure::OutcomeUnknown(_) => Self::internal(failure),
+            StoreFailure::Overloaded => Self::too_many_requests(1),
             StoreFailure::Compacted => {
                 Self::expired("The resourceVersion for the provided list is too old.")
             }

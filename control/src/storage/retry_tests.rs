@@ -79,3 +79,13 @@ async fn a_refusal_keeps_its_cause() {
 
     assert_eq!((deleted.unwrap_err(), attempts), (StoreFailure::NoSpace, 1));
 }
+
+#[tokio::test]
+async fn an_overloaded_store_is_not_asked_again_and_the_client_is_told_to_pause() {
+    let refusal = Status::resource_exhausted("etcdserver: too many requests");
+    let (deleted, attempts) = delete_after(refusal).await;
+
+    let error = ApiError::from(deleted.unwrap_err());
+    assert_eq!((attempts, error.code), (1, 429));
+    assert_eq!(error.details.unwrap()["retryAfterSeconds"], 1);
+}
