@@ -136,6 +136,16 @@ impl Command {
         }
     }
 
+    /// The length of [`Command::encode`], without copying the keys and values of a write.
+    pub(crate) fn encoded_len(&self) -> usize {
+        match self {
+            Self::Put(body) => 1 + body.encoded_len(),
+            Self::DeleteRange(body) => 1 + body.encoded_len(),
+            Self::Txn(body) => 1 + body.encoded_len(),
+            other => other.encode().len(),
+        }
+    }
+
     /// The inverse of [`Command::encode`]; keys and values are slices of `bytes`.
     ///
     /// # Errors

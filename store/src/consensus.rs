@@ -24,6 +24,7 @@ mod follower_commit;
 pub mod log_store;
 mod messages;
 mod network;
+mod overlap;
 mod pipeline;
 pub mod raft;
 pub(crate) mod read_quorum;

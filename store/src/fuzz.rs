@@ -163,7 +163,7 @@ fn wal(data: &[u8]) -> bool {
 fn peer(data: &[u8]) -> bool {
     let mut frames = FrameReader::new(data);
     let mut accepted = false;
-    while let Some(Ok(Some(frame))) = frames.next().now_or_never() {
+    while let Some(Ok(Some(frame))) = frames.next(drop).now_or_never() {
         let body = frame.body;
         let _ = (
             wire::decode_append_response(body.clone()),

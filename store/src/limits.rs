@@ -16,6 +16,9 @@ pub const LOG_MARK_PAUSE_MAX: Duration = Duration::from_secs(1);
 pub const LOG_CACHE_BYTES: usize = 4 << 20;
 /// Small entries take about twice their size, and this many cover all that are usually in flight.
 pub(crate) const LOG_CACHE_ENTRIES: usize = 4096;
+/// Entries in memory that wait for the disk, beyond the cache. Above it, writes wait, and a leader
+/// yields to a member with a faster disk.
+pub(crate) const LOG_UNWRITTEN_BYTES_MAX: usize = 32 << 20;
 /// Entries per read from the log, for a follower or for apply.
 pub const LOG_READ_BYTES_MAX: usize = 1 << 20;
 
@@ -45,6 +48,9 @@ pub const WATCH_REPLIES_WAITING: usize = 256;
 pub const APPLY_BATCH_ENTRIES: usize = 512;
 /// Command bytes applied per batch.
 pub const APPLY_BATCH_BYTES: usize = 2 << 20;
+/// A follower whose state is this far behind its log, or up to twice as far, delays its
+/// acknowledgements.
+pub(crate) const APPLY_LAG_BYTES: usize = 8 << 20;
 
 /// Keys that one read may visit on the store's thread; a larger read is offloaded to another
 /// thread.
@@ -125,8 +131,9 @@ pub const PEER_CALLS_WAITING: usize = 1024;
 pub const PEER_CALLS_RUNNING: usize = 512;
 /// Unanswered appends per replication stream.
 pub const PEER_APPENDS_IN_FLIGHT: usize = 256;
-/// The bytes of their commands.
-pub(crate) const PEER_APPEND_BYTES_IN_FLIGHT: usize = 64 << 20;
+/// A stream's first append is sent unasked up to this size. Above it, the leader first asks which
+/// of the entries the follower has.
+pub(crate) const APPEND_UNASKED_BYTES_MAX: usize = 32 << 10;
 /// Undelivered bytes on a connection, above which a leader leaves out its announcements of syncs.
 pub(crate) const ANNOUNCEMENT_BACKLOG_BYTES: u64 = 4 << 20;
 /// The same for the heartbeats that confirm reads, of 36 bytes each.
@@ -139,8 +146,10 @@ pub(crate) const FOLLOWER_LAG_MAX: Duration = Duration::from_secs(1);
 pub(crate) const CONFIRMATION_STAGGER: Duration = Duration::from_millis(4);
 /// Confirmations of a member that overlap; further reads wait.
 pub(crate) const CONFIRMATIONS_MAX: usize = 64;
-/// Timeout of an append; afterwards Raft restarts the replication stream.
-pub const PEER_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Silence of a follower after which an append fails, and Raft restarts the replication stream.
+pub const PEER_APPEND_SILENCE: Duration = Duration::from_secs(5);
+/// Least time between two receipts for the parts of large calls.
+pub(crate) const PEER_RECEIPT_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for connecting, which covers a name lookup, TCP, TLS, the handshake and the lookup of a
 /// new key: up to eight round trips.
 pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -190,9 +199,11 @@ pub(crate) const DISK_STALL: Duration = Duration::from_millis(500);
 pub(crate) const LEADER_DISK_STALL_MAX: Duration = Duration::from_secs(10);
 /// Interval of the warnings of a rolled-back member that waits for other voters.
 pub(crate) const ROLLBACK_REMINDER: Duration = Duration::from_secs(10);
-/// The slowest link: a connection is not silent while the bytes ahead of a probe may still be under
-/// way at this rate.
+/// The slowest link: a connection is not silent while its bytes may still be under way at this
+/// rate, and a write gets the time that its bytes need at it.
 pub const PEER_BYTES_PER_SECOND_MIN: u64 = 200 << 10;
+/// The most that such bytes add to the time after which a connection is silent.
+pub(crate) const PEER_BACKLOG_TIME_MAX: Duration = Duration::from_secs(30);
 /// Longest round trip that timeouts follow; a longer one counts as this.
 pub const PEER_ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// Idle time and interval of TCP's keep-alive on the peer port, which ends connections that the
@@ -216,22 +227,23 @@ pub const PEER_PAGES_TIME: Duration = Duration::from_secs(10);
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Unanswered chunks per transfer.
 pub(crate) const SNAPSHOT_CHUNKS_IN_FLIGHT: usize = 4;
-/// Timeout per call of a snapshot transfer.
-pub const SNAPSHOT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Silence of the other member after which the transfer of a snapshot fails.
+pub const SNAPSHOT_SILENCE: Duration = Duration::from_secs(30);
 /// The last call gets more time, in which the receiver reads all files at this rate.
 pub(crate) const SNAPSHOT_INSTALL_BYTES_PER_SECOND_MIN: u64 = 2 << 20;
 /// What a snapshot must leave free, or its own size if that is less: the shortest log and its spare
 /// files. A longer log takes only a share of what is free.
 pub(crate) const SNAPSHOT_DISK_RESERVE_BYTES: u64 = 4 * LOG_SEGMENT_BYTES;
 /// Time for which a member that has no room for a snapshot holds off the next attempt. It is well
-/// within [`SNAPSHOT_CALL_TIMEOUT`].
+/// within [`SNAPSHOT_SILENCE`].
 pub(crate) const SNAPSHOT_NO_ROOM_PAUSE: Duration = Duration::from_secs(10);
 /// Pause after a refused snapshot, since each attempt flushes and links the whole state.
 pub(crate) const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// An interrupted snapshot is kept for this long, and for up to twice that.
 pub(crate) const SNAPSHOT_IDLE: Duration = Duration::from_secs(300);
-/// The log that is kept for a snapshot in flight may grow to the size of the state, or to this if
-/// it is more, but not beyond the free disk space. Then the follower gets another snapshot.
+/// The log that is kept for a snapshot in flight, and until its receiver has caught up, may grow to
+/// the size of the state, or to this if it is more, but not beyond the free disk space. Then the
+/// follower gets another snapshot.
 pub(crate) const LOG_RETAINED_BYTES: u64 = 1 << 30;
 
 /// How long an embedded API server's proposal is held for others, if that server stays busy.
@@ -321,6 +333,25 @@ pub(crate) const LOG_KEEP_SEGMENTS_MIN: u64 = 2;
 pub const APPEND_ENTRIES_MAX: u64 = 4096;
 /// Proposals in flight per member; more fail with `etcdserver: too many requests`.
 pub const PROPOSALS_MAX: usize = 16_384;
+/// The same for their bytes.
+pub(crate) const PROPOSAL_BYTES_MAX: usize = 256 << 20;
+/// Time, to which round trips are added, that a write should take from its admission to its commit.
+/// A write that has to wait is refused unless it can commit within twice that.
+pub(crate) const WRITE_LATENCY_TARGET: Duration = Duration::from_millis(1500);
+/// Bytes of writes that may be in flight on a path of which nothing is known; more wait. The
+/// slowest link needs a few seconds for them. A replication stream starts with the same window.
+pub(crate) const WRITE_WINDOW_MIN: usize = 256 << 10;
+/// The same on a fast path.
+pub(crate) const WRITE_WINDOW_MAX: usize = 8 << 20;
+/// A larger window shrinks again unless it is used within this time, or within two latencies.
+pub(crate) const WRITE_WINDOW_LIFETIME_MIN: Duration = Duration::from_millis(100);
+/// Time without load after which a member forgets that a path was slow.
+pub(crate) const PACE_LIFETIME: Duration = Duration::from_secs(2);
+/// Writes up to this size pass those that wait, while fewer bytes than the reserve are in flight.
+pub(crate) const SMALL_WRITE_BYTES: usize = 16 << 10;
+pub(crate) const SMALL_WRITES_RESERVE: usize = 64 << 10;
+/// Time in which a leader commits none of its entries, after which it is reported as unhealthy.
+pub(crate) const STANDSTILL_MIN: Duration = Duration::from_secs(5);
 /// Timeout of an empty member's question to its peers whether it has been a member before.
 pub const IS_KNOWN_TIMEOUT: Duration = Duration::from_millis(500);
 /// For this long after it has founded a cluster alone, a member believes a caller without a
@@ -482,6 +513,8 @@ pub const VERSION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub const VERSION_CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Idle time after which a copy of the state for another member is deleted at the next sweep.
 pub const FETCH_IDLE: Duration = Duration::from_secs(120);
+/// Time for a member's log to reach the copy of the state that it has fetched; then it fetches anew.
+pub(crate) const REBUILD_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between attempts to rebuild the state from another member.
 pub const REBUILD_PAUSE: Duration = Duration::from_secs(1);
 /// Between two warnings about slow requests. The next one counts those in between.

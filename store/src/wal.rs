@@ -23,6 +23,7 @@ use crate::io::disk::{Disk, File};
 use crate::io::random::Random;
 use crate::io::time::Instant;
 use crate::io::worker::{Signal, Worker};
+use crate::limits::LOG_UNWRITTEN_BYTES_MAX;
 use crate::metrics::WalMetrics;
 use crate::wal_format::frame::decode_record;
 use crate::wal_format::recovery::Damage;
@@ -200,6 +201,11 @@ impl WalReader {
     pub(crate) fn busy_for(&self) -> Duration {
         let since = *self.shared.busy_since.lock();
         since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Whether as many entries wait for the disk as memory may hold.
+    pub(crate) fn is_backed_up(&self) -> bool {
+        self.shared.tail.lock().excess_bytes() >= LOG_UNWRITTEN_BYTES_MAX
     }
 
     pub fn vote(&self) -> Bytes {

@@ -23,9 +23,7 @@ use crate::io::disk::disk;
 use crate::io::disk_full;
 use crate::io::offload::blocking;
 use crate::io::time::sleep;
-use crate::limits::{
-    FETCH_IDLE, SNAPSHOT_CALL_TIMEOUT, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_NO_ROOM_PAUSE,
-};
+use crate::limits::{FETCH_IDLE, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_NO_ROOM_PAUSE, SNAPSHOT_SILENCE};
 use crate::metrics::SnapshotMetrics;
 use crate::transport::client::Client;
 use crate::transport::{Kind, PeerError};
@@ -164,7 +162,7 @@ pub async fn fetch(
 ) -> Result<(CheckpointDir, LogIndex), FetchError> {
     let request = Bytes::from_static(if only_leader { ONLY_LEADER } else { ANYONE });
     let offer = peer
-        .call(Kind::FetchBegin, request, SNAPSHOT_CALL_TIMEOUT)
+        .call_unless_silent(Kind::FetchBegin, request, SNAPSHOT_SILENCE)
         .await?;
     let Offer { applied, parts } = codec::decode(&offer)?;
 
@@ -190,7 +188,7 @@ pub async fn fetch(
             request.put_u32_le(number as u32);
             request.put_u64_le(offset);
             let chunk = peer
-                .call(Kind::FetchPart, request.freeze(), SNAPSHOT_CALL_TIMEOUT)
+                .call_unless_silent(Kind::FetchPart, request.freeze(), SNAPSHOT_SILENCE)
                 .await?;
             // `incoming` moves to the blocking thread and back.
             incoming = blocking(move || incoming.chunk(chunk).map(|()| incoming)).await?;
@@ -206,7 +204,7 @@ pub async fn fetch(
 /// Lets the sender delete its checkpoint. If the call fails, it does so once that has been idle.
 async fn release(peer: &Arc<Client>) {
     let _ = peer
-        .call(Kind::FetchEnd, Bytes::new(), SNAPSHOT_CALL_TIMEOUT)
+        .call_unless_silent(Kind::FetchEnd, Bytes::new(), SNAPSHOT_SILENCE)
         .await;
 }
 

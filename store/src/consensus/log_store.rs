@@ -160,7 +160,7 @@ impl RaftLogReader<Types> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        // Read in slices, so that a lagging member does not load its whole backlog into memory.
+        // In slices, so that the replay at a start does not load the whole log into memory.
         let (start, end) = bounds(&range);
         let reader = self.clone();
         let slices = futures::stream::try_unfold(start, move |start| {

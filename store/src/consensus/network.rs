@@ -6,12 +6,13 @@
 use std::future::Future;
 use std::io;
 use std::marker::PhantomData;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::Either;
-use futures::{Stream, StreamExt, TryFutureExt};
+use futures::{FutureExt, Stream, StreamExt, TryFutureExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
@@ -20,7 +21,7 @@ use openraft::network::RPCOption;
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2, raft};
 
 use super::pipeline::{Reported, Span, pipeline};
-use super::retention::Retention;
+use super::retention::{Retained, Retention, Transfer};
 use super::state_machine::{Copier, SnapshotData};
 use super::transfer::{SendError, send};
 use super::types::{
@@ -34,7 +35,7 @@ use crate::ids::MemberId;
 use crate::io::checkpoint::CheckpointDir;
 use crate::io::offload::discard;
 use crate::io::time;
-use crate::limits::{PEER_APPEND_TIMEOUT, RAFT_CALL_TIMEOUT_MIN, SNAPSHOT_RETRY_PAUSE};
+use crate::limits::{PEER_APPEND_SILENCE, RAFT_CALL_TIMEOUT_MIN, SNAPSHOT_RETRY_PAUSE};
 use crate::transport::client::{Client, Clients};
 use crate::transport::{Kind, Lane, PeerError};
 
@@ -144,15 +145,21 @@ impl<S: Storage> Peer<S> {
 
         let send = move |request| {
             // The request is sent here, to keep the order. The future only waits.
-            let call = connection.call(Kind::Append, wire::encode_append(request));
-            async move {
-                let call = call.map_err(|error| rpc_error(&error))?;
-                let answer = time::timeout(PEER_APPEND_TIMEOUT, call).await;
-                let timed_out = |_| Err(PeerError::Lost("an append timed out".to_owned()));
-                decode_response(answer.unwrap_or_else(timed_out))
-            }
+            let body = wire::encode_append(request);
+            let call = connection.call_unless_silent(Kind::Append, body, PEER_APPEND_SILENCE);
+            async move { decode_response(async { call?.await }.await) }
         };
-        Ok(pipeline(requests, send))
+
+        let follower = self.appends.member();
+        let retained = Arc::new(self.retention.hold(follower, Transfer::Entries));
+        let mut at_start = Some(retained.clone());
+        let requests = requests.inspect(move |request| {
+            // A stream that only carries the commit index needs no log.
+            if let Some(retained) = at_start.take_if(|_| !request.entries.is_empty()) {
+                retained.keep_after(request.prev_log_id);
+            }
+        });
+        Ok(while_retained(pipeline(requests, send), retained))
     }
 
     /// Sends an election message and decodes the response.
@@ -177,6 +184,27 @@ impl<S: Storage> Peer<S> {
             }
         };
         codec::decode(&answer).map_err(|error| RPCError::Network(NetworkError::new(&error)))
+    }
+}
+
+/// Fails the stream once the log is no longer kept for it. Raft then sends a snapshot.
+fn while_retained(
+    results: impl Stream<Item = Reported>,
+    retained: Arc<Retained>,
+) -> impl Stream<Item = Reported> {
+    async_stream::stream! {
+        let mut results = pin!(results.take_until(retained.cut()));
+        while let Some(result) = results.next().await {
+            if let Ok(Ok(last)) = result {
+                retained.keep_after(last);
+            }
+            yield result;
+        }
+
+        if retained.cut().now_or_never().is_some() {
+            let error = io::Error::other("the follower is further behind than the log is kept");
+            yield Err(RPCError::Network(NetworkError::new(&error)));
+        }
     }
 }
 
@@ -267,12 +295,11 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
             return Err(StreamingError::Network(NetworkError::new(&error)));
         };
 
-        let _retained = snapshot
-            .meta
-            .last_log_id
-            .map(|last| self.retention.retain_after(last.index));
-        let transfer = std::pin::pin!(self.send_copy(vote, storage));
-        match futures::future::select(transfer, std::pin::pin!(cancel)).await {
+        let retained = self.retention.hold(self.bulk.member(), Transfer::Snapshot);
+        retained.keep_after(snapshot.meta.last_log_id);
+
+        let transfer = pin!(self.send_copy(vote, storage));
+        match futures::future::select(transfer, pin!(cancel)).await {
             Either::Left((Ok(response), _)) => Ok(raft::SnapshotResponse::new(response.vote)),
             Either::Left((Err(SendError::Peer(error)), _)) => Err(rpc_error(&error).into()),
             Either::Left((Err(error), _)) => {

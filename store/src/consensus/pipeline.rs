@@ -7,48 +7,102 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use futures::{Stream, StreamExt as _, TryFutureExt as _};
+use futures::future::Either;
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::errors::RPCError;
 use openraft::raft::{AppendError, AppendResult};
 use tokio::sync::Semaphore;
 
+use super::overlap::{self, Pointless};
 use super::types::{AppendEntriesRequest, AppendEntriesResponse, LogId, Payload, Types};
-use crate::limits::{PEER_APPEND_BYTES_IN_FLIGHT, PEER_APPENDS_IN_FLIGHT};
+use crate::limits::{
+    APPEND_UNASKED_BYTES_MAX, PEER_APPENDS_IN_FLIGHT, WRITE_WINDOW_MAX, WRITE_WINDOW_MIN,
+};
 
 pub(super) type Reported = Result<AppendResult<Types>, RPCError<Types>>;
 
 /// Ends after the first response that is not a full success.
 pub(super) fn pipeline<F>(
     requests: impl Stream<Item = AppendEntriesRequest>,
-    mut send: impl FnMut(AppendEntriesRequest) -> F,
+    send: impl Fn(AppendEntriesRequest) -> F,
 ) -> impl Stream<Item = Reported>
 where
     F: Future<Output = Result<AppendEntriesResponse, RPCError<Types>>>,
 {
-    let window = Arc::new(Semaphore::new(PEER_APPEND_BYTES_IN_FLIGHT));
-    let admitted = requests.then(move |request| {
-        let bytes = command_bytes(&request).min(PEER_APPEND_BYTES_IN_FLIGHT);
-        let permit = window.clone().acquire_many_owned(bytes as u32);
-        async move { (request, permit.await) }
-    });
+    let window = Arc::new(Window::default());
+    let taken = window.clone();
 
-    let responses = admitted.map(move |(request, permit)| {
-        let span = Span::of(&request);
-        send(request).map_ok(|response| {
-            drop(permit);
-            span.result(response)
-        })
-    });
+    let sent = async_stream::stream! {
+        // Until entries have been sent, the follower may have them, or lack those before them.
+        let mut is_searching = true;
+        for await mut request in requests {
+            is_searching &= command_bytes(&request) > APPEND_UNASKED_BYTES_MAX;
+            if is_searching {
+                if let Err(pointless) = overlap::remove(&mut request, &send).await {
+                    let response = match pointless {
+                        Pointless::Answered(response) => Ok(response),
+                        Pointless::Failed(error) => Err(error),
+                    };
+                    yield Either::Left(ready((Span::of(&request), Share(0), response)));
+                    return;
+                }
+                is_searching = request.entries.is_empty();
+            }
 
-    responses
-        .buffered(PEER_APPENDS_IN_FLIGHT)
-        .scan(true, |continues, response| {
-            ready(continues.then(|| {
-                *continues = matches!(response, Ok((_, true)));
-                response.map(|(result, _)| result)
-            }))
-        })
+            let share = taken.take(command_bytes(&request)).await;
+            let span = Span::of(&request);
+            yield Either::Right(send(request).map(|response| (span, share, response)));
+        }
+    };
+
+    // Shares return in order, so that a follower which delays one response delays the stream.
+    let responses = sent.buffered(PEER_APPENDS_IN_FLIGHT);
+    responses.scan(true, move |continues, (span, share, response)| {
+        ready(continues.then(|| {
+            let result = response.map(|response| span.result(response));
+            *continues = matches!(result, Ok((_, true)));
+            if *continues {
+                window.give_back(share);
+            }
+            result.map(|(result, _)| result)
+        }))
+    })
+}
+
+/// Bounds the bytes of a stream's unanswered appends. What a failed stream has queued still crosses
+/// the link, so the window starts small, and grows by what the follower has taken.
+struct Window {
+    free: Semaphore,
+    size: AtomicUsize,
+}
+
+/// The bytes of the window that an append uses.
+struct Share(usize);
+
+impl Default for Window {
+    fn default() -> Self {
+        Self {
+            free: Semaphore::new(WRITE_WINDOW_MIN),
+            size: AtomicUsize::new(WRITE_WINDOW_MIN),
+        }
+    }
+}
+
+impl Window {
+    async fn take(&self, bytes: usize) -> Share {
+        let bytes = bytes.min(self.size.load(Ordering::Relaxed));
+        let taken = self.free.acquire_many(bytes as u32).await;
+        taken.expect("nothing closes the semaphore").forget();
+        Share(bytes)
+    }
+
+    fn give_back(&self, Share(bytes): Share) {
+        let growth = bytes.min(WRITE_WINDOW_MAX - self.size.load(Ordering::Relaxed));
+        self.size.fetch_add(growth, Ordering::Relaxed);
+        self.free.add_permits(bytes + growth);
+    }
 }
 
 fn command_bytes(request: &AppendEntriesRequest) -> usize {
@@ -96,9 +150,9 @@ impl Span {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::{Cell, RefCell};
     use std::collections::VecDeque;
 
-    use futures::FutureExt as _;
     use openraft::entry::RaftEntry as _;
     use tokio::sync::oneshot;
 
@@ -131,10 +185,12 @@ mod tests {
             });
             last += count;
         }
-        let (followers, mut responses): (Vec<_>, VecDeque<_>) =
+        let (followers, responses): (Vec<_>, VecDeque<_>) =
             appends.iter().map(|_| oneshot::channel()).unzip();
+        let responses = RefCell::new(responses);
         let send = |_| {
             responses
+                .borrow_mut()
                 .pop_front()
                 .unwrap()
                 .map(|response| Ok(response.unwrap()))
@@ -160,28 +216,40 @@ mod tests {
         assert_eq!(reported(&appends), ["2", "3", "3", "3", "4"]);
     }
 
-    #[test]
-    fn large_appends_fill_the_window_sooner_than_small_ones() {
-        let quarter = PEER_APPEND_BYTES_IN_FLIGHT / 4;
-        for (size, in_flight) in [(1, PEER_APPENDS_IN_FLIGHT), (quarter, 4)] {
-            let request = AppendEntriesRequest {
-                vote: Vote::new_committed(1, MemberId(1)),
-                prev_log_id: None,
-                entries: vec![Entry {
-                    log_id: id(0),
-                    payload: Payload::Normal(CommandBytes(vec![0; size].into())),
-                }],
-                leader_commit: None,
-            };
+    /// The appends of `size` bytes that are in flight once the follower has taken `answered`.
+    fn in_flight(size: usize, answered: usize) -> usize {
+        let request = AppendEntriesRequest {
+            vote: Vote::new_committed(1, MemberId(1)),
+            prev_log_id: None,
+            entries: vec![Entry {
+                log_id: id(0),
+                payload: Payload::Normal(CommandBytes(vec![0; size].into())),
+            }],
+            leader_commit: None,
+        };
 
-            let mut sent = 0;
-            let results = pipeline(futures::stream::repeat(request), |_| {
-                sent += 1;
-                std::future::pending()
-            });
-            assert!(results.count().now_or_never().is_none());
-            assert_eq!(sent, in_flight);
-        }
+        let sent = Cell::new(0);
+        let results = pipeline(futures::stream::repeat(request), |_| {
+            if sent.replace(sent.get() + 1) < answered {
+                Either::Left(ready(Ok(AppendEntriesResponse::Success)))
+            } else {
+                Either::Right(std::future::pending())
+            }
+        });
+
+        // A poll may yield before all appends are sent.
+        let mut count = Box::pin(results.count());
+        assert!((0..100).all(|_| count.as_mut().now_or_never().is_none()));
+        sent.get() - answered
+    }
+
+    #[test]
+    fn the_window_grows_with_what_the_follower_takes() {
+        let size = APPEND_UNASKED_BYTES_MAX;
+        assert_eq!(in_flight(size, 0), WRITE_WINDOW_MIN / size);
+        assert_eq!(in_flight(size, 10), WRITE_WINDOW_MIN / size + 10);
+        assert_eq!(in_flight(size, 1000), WRITE_WINDOW_MAX / size);
+        assert_eq!(in_flight(1, 0), PEER_APPENDS_IN_FLIGHT);
     }
 
     #[test]

@@ -19,7 +19,6 @@ use openraft::raft::{ClientWriteResult, Precondition};
 use openraft::storage::Snapshot;
 use openraft::{Instant, SnapshotPolicy};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 
 pub use super::changes::ServerChanges;
 use super::changes::ServerMetrics;
@@ -28,6 +27,7 @@ use super::log_store::LogStore;
 use super::network::Network;
 use super::read_quorum::{self, Testimony, Witness};
 use super::responder::Replier;
+pub(crate) use super::retention::Excess;
 use super::retention::Retention;
 use super::state_machine::{Machine, SnapshotData};
 use super::types::{
@@ -297,30 +297,15 @@ impl Raft {
             .map(ToString::to_string)
     }
 
-    /// Appends `command` if this member leads as `leader`, and waits until it is applied.
-    ///
-    /// # Errors
-    /// When Raft has stopped.
+    /// Appends `command` if this member leads as `leader`. `done` runs on Raft's own task, exactly
+    /// once, and must not block.
     pub async fn propose(
-        &self,
-        leader: LeaderId,
-        command: CommandBytes,
-    ) -> Result<Outcome, RaftError> {
-        let (sender, result) = oneshot::channel();
-        let write = self.core.write(command).responder(Replier::Waiting(sender));
-        write.with_leader(leader).await.map_err(RaftError::new)?;
-        Ok(Outcome::of(Some(result.await.map_err(RaftError::new)?)))
-    }
-
-    /// [`Raft::propose`] without a waiting task: `done` runs on Raft's own task, exactly once, and
-    /// must not block.
-    pub async fn propose_then(
         &self,
         leader: LeaderId,
         command: CommandBytes,
         done: impl FnOnce(Outcome) + Send + 'static,
     ) {
-        let replier = Replier::callback(move |result| done(Outcome::of(result)));
+        let replier = Replier::new(move |result| done(Outcome::of(result)));
         // A stopped Raft drops the replier, which calls `done`.
         let _ = self
             .core
@@ -491,20 +476,18 @@ impl Raft {
             .checked_sub(1)
     }
 
-    /// Drops log entries up to and including `last`, as far as a snapshot covers them, and none
-    /// after a snapshot that is being sent. Raft purges nothing by itself.
+    /// Drops log entries up to and including `last`, as far as a snapshot covers them. Raft purges
+    /// nothing by itself.
     pub async fn purge_log(&self, last: u64) {
-        self.purge_bounded(last, None).await;
+        // Fails only when Raft has stopped.
+        let _ = self.core.trigger().purge_log(last).await;
     }
 
-    /// [`Raft::purge_log`] that does not spare a snapshot from before the entry `excess`.
-    pub(crate) async fn purge_bounded(&self, last: u64, excess: Option<u64>) {
-        // Fails only when Raft has stopped.
-        let _ = self
-            .core
-            .trigger()
-            .purge_log(self.retention.purgeable(last, excess))
-            .await;
+    /// Purges up to `last`, but spares what followers need, unless that is in `excess`.
+    pub(crate) async fn purge_unneeded(&self, last: u64, excess: Excess) {
+        if let Some(last) = self.retention.purgeable(last, excess) {
+            self.purge_log(last).await;
+        }
     }
 
     /// Replicates to `member` at once instead of waiting for the backoff to end.

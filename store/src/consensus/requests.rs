@@ -97,11 +97,6 @@ impl Requests {
         }
     }
 
-    /// Number of pending proposals.
-    pub fn waiting(&self) -> usize {
-        self.state.lock().waiting.len()
-    }
-
     /// The number of the newest proposal.
     pub(crate) fn newest(&self) -> u64 {
         self.state.lock().next

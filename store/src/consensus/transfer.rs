@@ -33,8 +33,8 @@ use crate::consensus::types::{SnapshotMeta, SnapshotResponse, Vote};
 use crate::io::disk::disk;
 use crate::io::offload::blocking;
 use crate::limits::{
-    SNAPSHOT_CALL_TIMEOUT, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_IN_FLIGHT,
-    SNAPSHOT_INSTALL_BYTES_PER_SECOND_MIN,
+    SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_IN_FLIGHT, SNAPSHOT_INSTALL_BYTES_PER_SECOND_MIN,
+    SNAPSHOT_SILENCE,
 };
 use crate::transport::client::Client;
 use crate::transport::{Kind, PeerError};
@@ -79,7 +79,7 @@ pub async fn send(
         parts: parts.clone(),
     });
     let answer = peer
-        .call(Kind::SnapshotBegin, manifest.into(), SNAPSHOT_CALL_TIMEOUT)
+        .call_unless_silent(Kind::SnapshotBegin, manifest.into(), SNAPSHOT_SILENCE)
         .await?;
     // An older release answers with nothing, and so gets no digests.
     let present: BTreeSet<u32> = codec::decode(&answer).unwrap_or_default();
@@ -98,11 +98,7 @@ pub async fn send(
     let end = codec::encode(&End { vote, meta });
     let installing = Duration::from_secs(bytes / SNAPSHOT_INSTALL_BYTES_PER_SECOND_MIN);
     let answer = peer
-        .call(
-            Kind::SnapshotEnd,
-            end.into(),
-            SNAPSHOT_CALL_TIMEOUT + installing,
-        )
+        .call_unless_silent(Kind::SnapshotEnd, end.into(), SNAPSHOT_SILENCE + installing)
         .await?;
     tracing::info!(member = %peer.member(), bytes, "sent database snapshot");
     Ok(codec::decode(&answer)?)
@@ -141,16 +137,15 @@ impl Chunk {
         if let Some(digest) = digest {
             let digest = codec::encode(&digest).into();
             let is_present = peer
-                .call(Kind::SnapshotDigest, digest, SNAPSHOT_CALL_TIMEOUT)
+                .call_unless_silent(Kind::SnapshotDigest, digest, SNAPSHOT_SILENCE)
                 .await?;
             if codec::decode(&is_present)? {
                 return Ok(0);
             }
         }
 
-        // It may queue behind the others.
-        let timeout = SNAPSHOT_CALL_TIMEOUT * SNAPSHOT_CHUNKS_IN_FLIGHT as u32;
-        peer.call(Kind::SnapshotChunk, body, timeout).await?;
+        peer.call_unless_silent(Kind::SnapshotChunk, body, SNAPSHOT_SILENCE)
+            .await?;
         Ok(length)
     }
 

@@ -152,11 +152,14 @@ impl Query {
     }
 }
 
-/// Healthy means no alarm, a known leader, and a successful read, linearizable by default.
+/// Healthy means no alarm, a known leader that commits, and a successful read, linearizable by default.
 async fn health(State(edge): State<Edge>, RawQuery(query): RawQuery) -> Response {
     let query = Query::parse(query.as_deref());
     let has_leader = edge.member.status().leader.is_some();
     let mut reason = unhealthy(&edge.member.alarms(), &query, has_leader);
+    if reason.is_none() && !query.serializable && edge.member.is_at_standstill() {
+        reason = Some("RAFT LEADER COMMITS NOTHING".to_owned());
+    }
     if reason.is_none() {
         let read = if query.serializable {
             edge.read_serializable()

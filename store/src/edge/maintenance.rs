@@ -34,6 +34,9 @@ impl Maintenance for Edge {
         if status.leader.is_none() {
             errors.push(StoreError::NoLeader.to_string());
         }
+        if self.member.is_at_standstill() {
+            errors.push("etcdserver: the leader commits nothing".to_owned());
+        }
         errors.extend(self.member.alarms().iter().map(alarms::text));
 
         // During a downgrade, the data is used as the older release would use it.

@@ -1,6 +1,10 @@
 //! Tasks: tokio's, or the simulator's in a simulation.
 
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 #[cfg(not(test))]
 pub(crate) use futures::stream::FuturesUnordered;
 use tokio::runtime::Handle;
@@ -36,6 +40,44 @@ impl Spawner {
     {
         let _context = self.0.as_ref().map(Handle::enter);
         spawn(task)
+    }
+
+    /// Runs `work` in its caller, and in a task of its own if the caller stops waiting for it.
+    pub(crate) fn finish<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> impl Future<Output = T> {
+        Finishing {
+            spawner: self,
+            work: Some(work.boxed()),
+        }
+    }
+}
+
+struct Finishing<'a, T: Send + 'static> {
+    spawner: &'a Spawner,
+    work: Option<BoxFuture<'static, T>>,
+}
+
+impl<T: Send + 'static> Future for Finishing<'_, T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        // Taken, so that work which has panicked is not polled again.
+        let mut work = self.work.take().expect("it is not polled after its end");
+        let polled = work.poll_unpin(context);
+        if polled.is_pending() {
+            self.work = Some(work);
+        }
+        polled
+    }
+}
+
+impl<T: Send + 'static> Drop for Finishing<'_, T> {
+    fn drop(&mut self) {
+        if let Some(work) = self.work.take() {
+            self.spawner.spawn(work);
+        }
     }
 }
 

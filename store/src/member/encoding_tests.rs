@@ -60,7 +60,7 @@ fn the_bytes_of_a_probe_never_change() {
             answers: 2,
         }),
     };
-    let fields: [&[u8]; 7] = [
+    let fields: [&[u8]; 8] = [
         b"links\x01\x05",
         &[9, 1],
         &[1, 7, 4],
@@ -68,10 +68,11 @@ fn the_bytes_of_a_probe_never_change() {
         &[1, 4],
         &[7, 20, 6, 10],
         &[1, 8, 2],
+        &[1],
     ];
     let unreached = BTreeSet::from([MemberId(5)]);
-    assert_eq!(report::encode(&unreached, &details), fields.concat());
+    assert_eq!(report::encode(&unreached, &details, true), fields.concat());
 
-    let empty = report::encode(&BTreeSet::new(), &Details::default());
-    assert_eq!(empty, [&b"links"[..], &[0; 11]].concat());
+    let empty = report::encode(&BTreeSet::new(), &Details::default(), false);
+    assert_eq!(empty, [&b"links"[..], &[0; 12]].concat());
 }

@@ -509,6 +509,11 @@ impl Member {
         self.parts.replica.status()
     }
 
+    /// Whether the leader has entries, and has committed none for too long.
+    pub(crate) fn is_at_standstill(&self) -> bool {
+        self.parts.standstill.of_leader()
+    }
+
     pub fn overview(&self) -> Overview {
         self.parts.pages.overview()
     }

@@ -154,8 +154,8 @@ impl Forwarder {
         };
 
         let limit = self.replica.links.stretch(READ_INDEX_TIMEOUT);
-        let answers = timeout(limit, async { connection.call(kind, body)?.await }).await;
-        let mut answers = answers.ok().and_then(Result::ok).unwrap_or_default();
+        let answers = async { connection.call_unless_silent(kind, body, limit)?.await };
+        let mut answers = answers.await.unwrap_or_default();
         leases
             .iter()
             .map(|_| lease_wire::decode_answer(&mut answers))

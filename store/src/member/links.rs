@@ -47,6 +47,7 @@ pub(super) struct Link {
     unreached: Option<BTreeSet<MemberId>>,
     incarnation: Option<Incarnation>,
     pub(super) is_disk_stalled: bool,
+    pub(super) commits_nothing: bool,
     pub(super) promise: Promise,
 }
 
@@ -82,6 +83,7 @@ impl Link {
         self.unreached.clone_from(&report.unreached);
         self.incarnation = details.map(|details| details.incarnation);
         self.is_disk_stalled = details.is_some_and(|details| details.is_disk_stalled);
+        self.commits_nothing = report.commits_nothing;
         if let Some(details) = details {
             self.promise = self.promise.join(details.promise);
         }
@@ -150,7 +152,7 @@ impl Link {
         (self.failed_path_tests == PATH_TESTS_BEFORE_WARNING).then_some(PathNews::Degraded)
     }
 
-    fn is_degraded(&self) -> bool {
+    pub(super) fn is_degraded(&self) -> bool {
         self.failed_path_tests > 0
     }
 

@@ -3,6 +3,7 @@
 use super::Tuning;
 use super::replica::Replica;
 use crate::consensus::Storage;
+use crate::consensus::raft::Excess;
 use crate::io::disk::disk;
 use crate::io::time::Instant;
 use crate::limits::{
@@ -26,8 +27,11 @@ fn flush_is_due(
 /// Old entries only spare a follower a snapshot, so on a small disk they make way for data.
 fn bytes_to_keep(tuning: &Tuning, free_bytes: Option<u64>) -> u64 {
     let affordable = free_bytes.map_or(u64::MAX, |free| free / LOG_KEEP_FREE_DIVISOR);
-    let least = LOG_KEEP_SEGMENTS_MIN * tuning.segment_bytes;
-    tuning.keep_bytes.min(affordable.max(least))
+    tuning.keep_bytes.min(affordable.max(least_bytes(tuning)))
+}
+
+fn least_bytes(tuning: &Tuning) -> u64 {
+    LOG_KEEP_SEGMENTS_MIN * tuning.segment_bytes
 }
 
 /// The log that may be kept for a snapshot in flight. A leader must not fill its own disk to spare
@@ -83,8 +87,13 @@ async fn purge_log(replica: &Replica) {
 
     let (purged, _) = replica.log.bounds();
     if let Some(last) = last.filter(|last| purged.is_none_or(|purged| purged.index < *last)) {
-        let excess = last_beyond(bytes_to_retain(replica.reader.size().total, free_bytes));
-        replica.raft.purge_bounded(last, excess).await;
+        let lag_bytes = keep_bytes.max(least_bytes(&replica.config.tuning));
+        let retained_bytes = bytes_to_retain(replica.reader.size().total, free_bytes);
+        let excess = Excess {
+            lagging: last_beyond(lag_bytes),
+            restored: last_beyond(retained_bytes.max(lag_bytes)),
+        };
+        replica.raft.purge_unneeded(last, excess).await;
     }
 }
 

@@ -24,6 +24,8 @@ pub struct Overview {
     pub applied: LogIndex,
     /// How long the log's current write has waited for the disk.
     pub disk_wait: Duration,
+    /// For how long it has led without committing any of its entries, if that is too long.
+    pub standstill: Option<Duration>,
     /// Whether the member's disk is older than what it has promised, and it has not caught up yet.
     pub is_rolled_back: bool,
     /// Members that its small messages reach, but its large ones do not, or too slowly.

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::alarms::Quarantine;
+use super::apply_lag::ApplyLag;
 use super::authenticator::{Authenticator, Keys};
 use super::cluster_version::ClusterVersions;
 use super::copies::Copies;
@@ -38,6 +39,7 @@ use super::replica::Replica;
 use super::rollback::Rollback;
 use super::serving::Serving;
 use super::snapshots::Snapshots;
+use super::standstill::Standstill;
 use super::status_pages::StatusPages;
 use super::usage::UsageSurvey;
 use super::{Leadership, autocompact, log_compaction, member_list, publish};
@@ -55,6 +57,8 @@ pub(super) struct Parts {
     pub(super) elections: Elections,
     pub(super) failover: Failover,
     pub(super) probes: Probes,
+    pub(super) standstill: Arc<Standstill>,
+    pub(super) apply_lag: ApplyLag,
 
     // Requests.
     pub(super) serving: Arc<Serving>,
@@ -189,6 +193,7 @@ impl Parts {
         let lost_log = Arc::new(LostLog::new(&replica, &serving, origin));
         let rollback = Arc::new(Rollback::new(&replica, &lost_log, is_rolled_back));
         let copies = Arc::new(Copies::new(&replica));
+        let standstill = Arc::new(Standstill::new(&replica));
 
         let reconfiguration = Arc::new(Reconfiguration::new(&replica, &reads, &proposer));
         let changes = Arc::new(MembershipChanges::new(
@@ -202,7 +207,8 @@ impl Parts {
 
         Self {
             elections: Elections::new(&replica, &contact, &rollback),
-            probes: Probes::new(&replica, &contact, &rollback, &copies),
+            probes: Probes::new(&replica, &contact, &rollback, &copies, &standstill),
+            apply_lag: ApplyLag::default(),
             failover: Failover::new(&replica),
             lease_calls: LeaseCalls::new(&replica, &leases),
             authenticator: Authenticator::new(&replica, &reads, &proposer, keys),
@@ -215,7 +221,8 @@ impl Parts {
             defragmenter: Defragmenter::new(&replica),
             versions: ClusterVersions::new(&replica, &reads, &proposer),
             format: DataFormat::new(&replica, &reads),
-            pages: StatusPages::new(&replica, &rollback, &usage),
+            pages: StatusPages::new(&replica, &rollback, &usage, &standstill),
+            standstill,
             usage,
             leases,
             replica,

@@ -140,11 +140,7 @@ fn dispatch(
     match kind {
         Kind::Append => async move { Some(to_answer(append(&parts, body).await)) }.boxed(),
         Kind::Heartbeat => async move { Some(to_answer(heartbeat(&parts, body).await)) }.boxed(),
-        Kind::Propose => async move {
-            let handled = parts.proposer.propose_for(body, deferred).await;
-            handled.map(to_answer)
-        }
-        .boxed(),
+        Kind::Propose => at_once(parts.proposer.propose_for(body, deferred).err().map(Err)),
         Kind::Synced => {
             let noted =
                 wire::decode_log_id(body).map(|entry| parts.replica.raft.handle_synced(entry));
@@ -197,9 +193,21 @@ async fn call(parts: &Parts, from: MemberId, kind: Kind, body: Bytes) -> Handled
 }
 
 async fn append(parts: &Parts, body: Bytes) -> Handled {
+    let bytes = body.len();
     let request = wire::decode_append(body)?;
     parts.contact.heard_from(&request.vote);
+
+    let last = request.entries.last().map(|entry| entry.log_id);
+    let committed = request.leader_commit.min(last.or(request.prev_log_id));
     let response = parts.replica.raft.handle_append(request).await?;
+
+    if response.is_success()
+        && let Some(due) = parts.apply_lag.stored(bytes, committed.map(|id| id.index))
+    {
+        let mut progress = parts.replica.progress.clone();
+        let applied = progress.wait_for(|progress| progress.next > due).await;
+        applied.map_err(|_| Refusal::Stopped)?;
+    }
     Ok(wire::encode_append_response(&response))
 }
 

@@ -23,6 +23,7 @@ use super::links::PathNews;
 use super::replica::Replica;
 use super::report::{self, Details, Report};
 use super::rollback::Rollback;
+use super::standstill::Standstill;
 use super::succession::Succession;
 use crate::ids::MemberId;
 use crate::io::task::FuturesUnordered;
@@ -39,6 +40,7 @@ pub(super) struct Probes {
     contact: Arc<Contact>,
     rollback: Arc<Rollback>,
     copies: Arc<Copies>,
+    standstill: Arc<Standstill>,
     /// The number of members, while each reaches all others.
     pub(super) connected: watch::Sender<Option<usize>>,
 }
@@ -72,12 +74,14 @@ impl Probes {
         contact: &Arc<Contact>,
         rollback: &Arc<Rollback>,
         copies: &Arc<Copies>,
+        standstill: &Arc<Standstill>,
     ) -> Self {
         Self {
             replica: replica.clone(),
             contact: contact.clone(),
             rollback: rollback.clone(),
             copies: copies.clone(),
+            standstill: standstill.clone(),
             connected: watch::Sender::new(None),
         }
     }
@@ -106,6 +110,7 @@ impl Probes {
             }
             succession.yield_to_better_leader();
             laggards.withhold_announcements(&self.replica);
+            self.standstill.observe();
 
             loop {
                 tokio::select! {
@@ -191,6 +196,7 @@ impl Probes {
         }
 
         let mut is_suspect = is_full_round && self.is_reported(member);
+        let mut confirmed_bytes = 0;
         for lane in [Lane::Append, Lane::Bulk] {
             let Some(client) = self.replica.client(member, lane) else {
                 continue;
@@ -198,12 +204,18 @@ impl Probes {
             let probe = Check::Probe(member, lane);
             // A probe that is still unanswered from an earlier round.
             is_suspect |= running.checks.contains(&probe);
+            confirmed_bytes += client.take_receipts();
 
             // A handshake with certificates is a large message too.
             if (is_full_round && client.is_connected()) || client.is_waiting() {
                 running.start(probe, self.probe_behind_data(client));
             }
         }
+
+        // A test would take a third of the slowest link, to show what the data shows already. It
+        // has two rounds for its bytes.
+        let is_proven = 2 * confirmed_bytes >= PATH_TEST_BYTES as u64;
+        is_suspect &= !is_proven || self.replica.links.to(member).is_degraded();
 
         let is_answering =
             control.is_connected() && !self.replica.links.to(member).is_silent(Instant::now());
@@ -299,7 +311,8 @@ impl Probes {
             your_promise,
             your_holder: self.copies.holder_of(member),
         };
-        report::encode(&self.replica.links.unreached(), &details)
+        let commits_nothing = self.standstill.own().is_some();
+        report::encode(&self.replica.links.unreached(), &details, commits_nothing)
     }
 
     fn receive(&self, from: MemberId, report: Report) {

@@ -8,18 +8,23 @@
 //! [recall](super::recall).
 //!
 //! Every proposal passes the leader's [`Proposer`], whoever has made it. So this is where the leader
-//! learns which grants and changes of authentication are in its log, but not applied yet.
+//! learns which grants and changes of authentication are in its log, but not applied yet. Before
+//! each attempt, here and on the leader, a write needs a permit of the [`Intake`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures::FutureExt as _;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::deadlines::{Deadlines, Ticket};
+use super::intake::{Intake, Permit};
+use super::pending::Pending;
 use super::recall::Recalls;
-use super::refusal::{Handled, Refusal};
+use super::refusal::Refusal;
 use super::replica::{Leader, Replica, until};
 use crate::auth::Caller;
 use crate::command::{Command, Reply, Response, Subject};
@@ -30,7 +35,7 @@ use crate::error::{StoreError, WriteError};
 use crate::ids::{MemberId, Term};
 use crate::io::clock::Stopwatch;
 use crate::io::time::{Instant, sleep_until, timeout_at};
-use crate::limits::PROPOSALS_MAX;
+use crate::limits::PEER_BYTES_PER_SECOND_MIN;
 use crate::transport::{Deferred, Kind, Lane, PeerError};
 
 /// A [`Reply`] whose error says whether the command may still take effect.
@@ -39,6 +44,8 @@ pub(crate) type Proposed = Result<Response, WriteError>;
 enum Attempt {
     Answered(Reply),
     Rejected,
+    /// The leader has refused it, because it could not commit in time.
+    Overloaded,
     Unknown,
     /// The outcome is unknown, and there is no time or no way left to find it out.
     Abandoned(StoreError),
@@ -64,6 +71,12 @@ impl From<Outcome> for Attempt {
 /// none: the proposer gets the reply from its own state machine.
 const REJECTED: &[u8] = &[1];
 const UNKNOWN: &[u8] = &[2];
+const OVERLOADED: &[u8] = &[3];
+
+/// How long the slowest link needs for a command: to the leader, and from there to two followers.
+fn crossing_time(bytes: usize) -> Duration {
+    Duration::from_millis(3 * bytes as u64 * 1000 / PEER_BYTES_PER_SECOND_MIN)
+}
 
 /// Encodes a forwarded proposal, valid only for this leadership.
 fn encode_forward(leader: LeaderId, command: &CommandBytes) -> Bytes {
@@ -85,8 +98,22 @@ fn decode_forward(mut body: Bytes) -> Option<(LeaderId, CommandBytes)> {
     Some((leader, CommandBytes(body)))
 }
 
-/// Dropped once Raft has applied or discarded an entry, however long after its proposer's timeout.
 type Guard = Box<dyn Send>;
+
+/// Held until Raft has applied or discarded an entry, however long after its proposer's timeout.
+struct Held {
+    guard: Option<Guard>,
+    permit: Option<Permit>,
+}
+
+impl Held {
+    fn release(self, outcome: &Outcome) {
+        drop(self.guard);
+        if let (Some(permit), Outcome::Applied(_)) = (self.permit, outcome) {
+            permit.committed();
+        }
+    }
+}
 
 /// Counts as a change of authentication in flight until it is dropped.
 struct AuthChange(Arc<AtomicUsize>);
@@ -104,19 +131,14 @@ impl Drop for AuthChange {
     }
 }
 
-/// The leader's verdict on a command, before it is appended.
-enum Admission {
-    Admitted(Option<Guard>),
-    /// The proposer tries again.
-    Postponed,
-}
-
 pub(super) struct Proposer {
     replica: Arc<Replica>,
     requests: Arc<Requests>,
     recalls: Arc<Recalls>,
     deadlines: Arc<Deadlines>,
     auth_changes: Arc<AtomicUsize>,
+    pending: Pending,
+    intake: Intake,
 }
 
 impl Proposer {
@@ -132,6 +154,8 @@ impl Proposer {
             recalls: recalls.clone(),
             deadlines: deadlines.clone(),
             auth_changes: Arc::default(),
+            pending: Pending::default(),
+            intake: Intake::new(replica),
         }
     }
 
@@ -152,7 +176,8 @@ impl Proposer {
     }
 
     /// Proposes a decision of this member as leader in `term`. It is never forwarded or retried,
-    /// because it may be wrong under a successor.
+    /// because it may be wrong under a successor. Nor does it wait for a permit, because leases must
+    /// expire under any load.
     pub(super) async fn propose_in(&self, term: Term, command: &Command) -> Reply {
         self.propose_decision(term, command, None).await
     }
@@ -175,12 +200,17 @@ impl Proposer {
             term: term.0,
             node_id: self.replica.config.id,
         };
+        let held = Held {
+            guard,
+            permit: None,
+        };
         let reply = match self
-            .append(leader, request.bytes(), guard, self.replica.deadline())
+            .append(leader, request.bytes(), held, self.replica.deadline())
             .await
         {
             Attempt::Answered(reply) => reply,
             Attempt::Rejected => Err(StoreError::NotLeader),
+            Attempt::Overloaded => Err(StoreError::TooManyRequests),
             Attempt::Unknown => Err(StoreError::TimeoutLeaderFailure),
             Attempt::Abandoned(error) => Err(error),
         };
@@ -193,45 +223,50 @@ impl Proposer {
     }
 
     async fn propose_until_known(&self, caller: &Caller, command: &Command) -> Proposed {
-        // Shed load before the command is encoded and queued.
-        if self.requests.waiting() >= PROPOSALS_MAX {
-            return Err(WriteError::NotApplied(StoreError::TooManyRequests));
-        }
+        let bytes = caller.encoded_len() + command.encoded_len();
+        let _counted = self.pending.add(bytes).map_err(WriteError::NotApplied)?;
 
-        // One deadline covers all attempts.
+        // One deadline covers all attempts. An attempt that is under way may last longer, or a
+        // large write could never succeed over a slow link.
         let deadline = self.replica.deadline();
-        let mut request = self.requests.register(caller, command);
+        let attempt_deadline = deadline + crossing_time(bytes);
         loop {
-            let Some(leader) = self.replica.leader() else {
+            if self.replica.leader().is_none() {
                 self.wait_to_retry(None, deadline).await?;
+                continue;
+            }
+            let permit = self.intake.enter(bytes).await;
+            let permit = permit.map_err(WriteError::NotApplied)?;
+            let Some(leader) = self.replica.leader() else {
                 continue;
             };
 
+            // Each attempt needs a new number, because the last one may have been recalled.
+            let request = self.requests.register(caller, command);
             request.address_to(leader.id);
-            let attempt = match leader.is_self {
-                true => {
-                    self.propose_here(leader.id, request.bytes(), deadline)
-                        .await
-                }
-                false => self.forward(leader, &mut request, deadline).await,
-            };
+            let (attempt, mut request) = self
+                .attempt(leader, request, permit, attempt_deadline)
+                .await;
 
             match attempt {
                 Attempt::Answered(reply) => return reply.map_err(WriteError::NotApplied),
                 Attempt::Abandoned(error) => return Err(WriteError::Unknown(error)),
+                Attempt::Overloaded => {
+                    return Err(WriteError::NotApplied(StoreError::TooManyRequests));
+                }
                 Attempt::Rejected => self.wait_to_retry(Some(leader), deadline).await?,
                 Attempt::Unknown if planted!(UnknownWriteRetried) => {
                     self.wait_to_retry(Some(leader), deadline).await?
                 }
-                Attempt::Unknown => match self.resolve(&mut request, leader.id, deadline).await {
+                Attempt::Unknown => match self
+                    .resolve(&mut request, leader.id, attempt_deadline)
+                    .await
+                {
                     Ok(Resolution::Applied(reply)) => return reply.map_err(WriteError::NotApplied),
                     Ok(Resolution::Lost) => {}
                     Err(error) => return Err(WriteError::Unknown(error)),
                 },
             }
-
-            // The next attempt needs a new number, because this one may have been recalled.
-            request = self.requests.register(caller, command);
         }
     }
 
@@ -245,112 +280,116 @@ impl Proposer {
         waited.map_err(WriteError::NotApplied)
     }
 
-    async fn propose_here(
+    async fn attempt(
         &self,
-        leader: LeaderId,
-        command: CommandBytes,
+        leader: Leader,
+        mut request: Request,
+        permit: Permit,
         deadline: Instant,
-    ) -> Attempt {
-        match self.admit(leader, &command) {
-            Admission::Admitted(guard) => self.append(leader, command, guard, deadline).await,
-            Admission::Postponed => Attempt::Rejected,
+    ) -> (Attempt, Request) {
+        if leader.is_self {
+            let attempt = match self.admit(leader.id, &request.bytes(), permit) {
+                Some(held) => {
+                    self.append(leader.id, request.bytes(), held, deadline)
+                        .await
+                }
+                None => Attempt::Rejected,
+            };
+            return (attempt, request);
         }
+
+        // The write occupies the link even if its client gives up, so it keeps its permit.
+        let replica = self.replica.clone();
+        let forwarded = async move {
+            let attempt = forward(&replica, leader, &mut request, deadline).await;
+            if matches!(attempt, Attempt::Answered(_)) {
+                permit.committed();
+            }
+            (attempt, request)
+        };
+        self.replica.tasks.spawner().finish(forwarded).await
     }
 
-    fn admit(&self, leader: LeaderId, command: &CommandBytes) -> Admission {
-        let guard: Guard = match requests::subject(&command.0) {
-            Subject::Grant(lease) => match self.deadlines.admit_grant(Term(leader.term), lease) {
-                Some(ticket) => Box::new(ticket),
-                None => return Admission::Postponed,
-            },
-            Subject::Auth => Box::new(AuthChange::begin(&self.auth_changes)),
-            Subject::Other => return Admission::Admitted(None),
+    /// The leader's verdict on a command, before it is appended. After `None`, the proposer tries
+    /// again.
+    fn admit(&self, leader: LeaderId, command: &CommandBytes, permit: Permit) -> Option<Held> {
+        let guard: Option<Guard> = match requests::subject(&command.0) {
+            Subject::Grant(lease) => {
+                let ticket = self.deadlines.admit_grant(Term(leader.term), lease)?;
+                Some(Box::new(ticket))
+            }
+            Subject::Auth => Some(Box::new(AuthChange::begin(&self.auth_changes))),
+            Subject::Other => None,
         };
-        Admission::Admitted(Some(guard))
+        Some(Held {
+            guard,
+            permit: Some(permit),
+        })
     }
 
     async fn append(
         &self,
         leader: LeaderId,
         command: CommandBytes,
-        guard: Option<Guard>,
+        held: Held,
         deadline: Instant,
     ) -> Attempt {
-        let raft = &self.replica.raft;
+        let (sender, outcome) = oneshot::channel();
+        let done = move |outcome| {
+            held.release(&outcome);
+            // The proposer may have timed out.
+            let _ = sender.send(outcome);
+        };
         let proposed = async {
-            let Some(guard) = guard else {
-                return raft.propose(leader, command).await;
-            };
-
-            let (sender, outcome) = oneshot::channel();
-            let done = move |outcome| {
-                drop(guard);
-                // The proposer may have timed out.
-                let _ = sender.send(outcome);
-            };
-            raft.propose_then(leader, command, done).await;
-            Ok(outcome.await.unwrap_or(Outcome::Unknown))
+            self.replica.raft.propose(leader, command, done).await;
+            outcome.await.unwrap_or(Outcome::Unknown)
         };
 
         match timeout_at(deadline, proposed).await {
-            Ok(Ok(outcome)) => outcome.into(),
-            Ok(Err(_)) => Attempt::Abandoned(StoreError::Stopped),
+            Ok(outcome) => outcome.into(),
             Err(_) => Attempt::Abandoned(StoreError::Timeout),
         }
     }
 
-    /// Proposes a command that another member has forwarded. No task waits for it here: `deferred`
-    /// reports a failure.
-    pub(super) async fn propose_for(&self, body: Bytes, deferred: Deferred) -> Option<Handled> {
-        let Some((leader, command)) = decode_forward(body) else {
-            return Some(Err(Refusal::Malformed("truncated proposal")));
-        };
-        let Some(origin) = requests::origin(&command.0) else {
-            return Some(Err(Refusal::Malformed("truncated proposal")));
+    /// Proposes a command that another member has forwarded. `deferred` reports a failure.
+    pub(super) fn propose_for(
+        self: &Arc<Self>,
+        body: Bytes,
+        deferred: Deferred,
+    ) -> Result<(), Refusal> {
+        let truncated = || Refusal::Malformed("truncated proposal");
+        let (leader, command) = decode_forward(body).ok_or_else(truncated)?;
+        let origin = requests::origin(&command.0).ok_or_else(truncated)?;
+
+        let proposer = self.clone();
+        let proposed = async move {
+            let answer = move |answer| deferred.answer(Ok(Bytes::from_static(answer)));
+            let Ok(permit) = proposer.intake.enter(command.0.len()).await else {
+                return answer(OVERLOADED);
+            };
+            // After the wait, so that no recall waits for it.
+            let Some(in_flight) = proposer.recalls.admit(origin) else {
+                return answer(REJECTED);
+            };
+            let Some(held) = proposer.admit(leader, &command, permit) else {
+                return answer(REJECTED);
+            };
+
+            let done = move |outcome| {
+                held.release(&outcome);
+                drop(in_flight);
+                match outcome {
+                    Outcome::Applied(_) => {}
+                    Outcome::Rejected => answer(REJECTED),
+                    Outcome::Unknown => answer(UNKNOWN),
+                }
+            };
+            proposer.replica.raft.propose(leader, command, done).await;
         };
 
-        let Some(in_flight) = self.recalls.admit(origin) else {
-            return Some(Ok(Bytes::from_static(REJECTED)));
-        };
-        let Admission::Admitted(guard) = self.admit(leader, &command) else {
-            return Some(Ok(Bytes::from_static(REJECTED)));
-        };
-
-        let done = move |outcome| {
-            drop((guard, in_flight));
-            match outcome {
-                Outcome::Applied(_) => {}
-                Outcome::Rejected => deferred.answer(Ok(Bytes::from_static(REJECTED))),
-                Outcome::Unknown => deferred.answer(Ok(Bytes::from_static(UNKNOWN))),
-            }
-        };
-        self.replica.raft.propose_then(leader, command, done).await;
-        None
-    }
-
-    /// Sends the proposal to the leader and waits until its entry is applied here.
-    async fn forward(&self, leader: Leader, request: &mut Request, deadline: Instant) -> Attempt {
-        let Some(client) = self.replica.client(leader.member, Lane::Bulk) else {
-            return Attempt::Rejected;
-        };
-        let body = encode_forward(leader.id, &request.bytes());
-
-        tokio::select! {
-            biased;
-            reply = &mut request.reply => match reply {
-                Ok(reply) => Attempt::Answered(reply),
-                Err(_) => Attempt::Abandoned(StoreError::TimeoutLeaderFailure),
-            },
-            called = client.call(Kind::Propose, body, until(deadline)) => match called {
-                Ok(answer) if answer == REJECTED => Attempt::Rejected,
-                Ok(_) => Attempt::Unknown,
-                Err(PeerError::NotSent(_)) => Attempt::Rejected,
-                Err(PeerError::Lost(_) | PeerError::Refused(_)) => Attempt::Unknown,
-            },
-            // A hung leader never responds and keeps the connection open, so also watch for a new
-            // one.
-            () = self.replica.await_successor(leader) => Attempt::Unknown,
-        }
+        // One that has to wait gets a task, because the connection must go on answering probes.
+        self.replica.tasks.spawner().finish(proposed).now_or_never();
+        Ok(())
     }
 
     /// Waits until the log decides the outcome of a proposal to `leader`.
@@ -395,7 +434,37 @@ impl Proposer {
 
     /// Number of proposals in flight.
     pub(super) fn pending(&self) -> usize {
-        self.requests.waiting()
+        self.pending.count()
+    }
+}
+
+/// Sends the proposal to the leader and waits until its entry is applied here.
+async fn forward(
+    replica: &Replica,
+    leader: Leader,
+    request: &mut Request,
+    deadline: Instant,
+) -> Attempt {
+    let Some(client) = replica.client(leader.member, Lane::Bulk) else {
+        return Attempt::Rejected;
+    };
+    let body = encode_forward(leader.id, &request.bytes());
+
+    tokio::select! {
+        biased;
+        reply = &mut request.reply => match reply {
+            Ok(reply) => Attempt::Answered(reply),
+            Err(_) => Attempt::Abandoned(StoreError::TimeoutLeaderFailure),
+        },
+        called = client.call(Kind::Propose, body, until(deadline)) => match called {
+            Ok(answer) if answer == REJECTED => Attempt::Rejected,
+            Ok(answer) if answer == OVERLOADED => Attempt::Overloaded,
+            Ok(_) => Attempt::Unknown,
+            Err(PeerError::NotSent(_)) => Attempt::Rejected,
+            Err(PeerError::Lost(_) | PeerError::Refused(_)) => Attempt::Unknown,
+        },
+        // A hung leader never responds and keeps the connection open, so also watch for a new one.
+        () = replica.await_successor(leader) => Attempt::Unknown,
     }
 }
 
@@ -413,6 +482,6 @@ mod tests {
 
         let bytes = encode_forward(leader, &command);
         assert_eq!(bytes, b"\x07\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0put"[..]);
-        assert_eq!([REJECTED, UNKNOWN], [[1], [2]]);
+        assert_eq!([REJECTED, UNKNOWN, OVERLOADED], [[1], [2], [3]]);
     }
 }

@@ -14,7 +14,7 @@ use crate::error::StoreError;
 use crate::ids::LogIndex;
 use crate::io::checkpoint::Checkpoints;
 use crate::io::time::{Instant, timeout_at};
-use crate::limits::{REBUILD_PAUSE, SNAPSHOT_CALL_TIMEOUT};
+use crate::limits::{REBUILD_CATCH_UP_TIMEOUT, REBUILD_PAUSE};
 use crate::state::State;
 use crate::transport::Lane;
 
@@ -136,7 +136,7 @@ impl Rebuild {
         // The copy is brought up to date from this member's log, so it must not be ahead.
         let mut progress = self.replica.progress.clone();
         let reached = progress.wait_for(|progress| progress.next > upto.0);
-        let deadline = Instant::now() + SNAPSHOT_CALL_TIMEOUT;
+        let deadline = Instant::now() + REBUILD_CATCH_UP_TIMEOUT;
         timeout_at(deadline, reached)
             .await
             .map_err(|_| AttemptError::Behind(upto))?

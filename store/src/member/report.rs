@@ -1,7 +1,7 @@
 //! What members tell each other in a probe, and in its answer.
 //!
 //! ```text
-//! "links" | unreached | details
+//! "links" | unreached | details | commits nothing
 //! ```
 //!
 //! Release 0.3.0 probes with the mark alone, answers without the details, and ignores ours. Release
@@ -24,6 +24,8 @@ pub(super) struct Report {
     /// The members to which the sender's calls do not get through.
     pub(super) unreached: Option<BTreeSet<MemberId>>,
     pub(super) details: Option<Details>,
+    /// The sender leads, and is at a [standstill](super::standstill).
+    pub(super) commits_nothing: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -85,8 +87,12 @@ pub(super) fn is_probe(body: &[u8]) -> bool {
     body.starts_with(MARK)
 }
 
-pub(super) fn encode(unreached: &BTreeSet<MemberId>, details: &Details) -> Bytes {
-    [MARK, &codec::encode(&(unreached, details))]
+pub(super) fn encode(
+    unreached: &BTreeSet<MemberId>,
+    details: &Details,
+    commits_nothing: bool,
+) -> Bytes {
+    [MARK, &codec::encode(&(unreached, details, commits_nothing))]
         .concat()
         .into()
 }
@@ -100,10 +106,14 @@ pub(super) fn decode(bytes: &[u8]) -> Report {
         Ok((unreached, details)) => Report {
             unreached: Some(unreached),
             details: Some(details),
+            commits_nothing: matches!(
+                codec::decode::<(BTreeSet<MemberId>, Details, bool)>(body),
+                Ok((.., true))
+            ),
         },
         Err(_) => Report {
             unreached: codec::decode(body).ok(),
-            details: None,
+            ..Report::default()
         },
     }
 }
@@ -115,11 +125,15 @@ mod tests {
     #[test]
     fn each_release_reads_what_the_others_report() {
         let unreached = BTreeSet::from([MemberId(7)]);
-        let current = encode(&unreached, &Details::default());
+        let current = encode(&unreached, &Details::default(), true);
         let previous = b"links\x01\x07";
         assert!(current.starts_with(previous));
 
         assert_eq!(decode(&current).details, Some(Details::default()));
+        assert!(decode(&current).commits_nothing);
+
+        let without_the_end = decode(&current[..current.len() - 1]);
+        assert!(without_the_end.details.is_some() && !without_the_end.commits_nothing);
         assert_eq!(decode(previous).unreached, Some(unreached));
         assert_eq!(decode(previous).details, None);
         assert_eq!(decode(MARK), Report::default());

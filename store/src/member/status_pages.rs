@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::replica::Replica;
 use super::rollback::Rollback;
+use super::standstill::Standstill;
 use super::usage::UsageSurvey;
 use super::{OVERVIEW_PATH, Overview, alarms, member_list, quota};
 use crate::version::version_json;
@@ -54,6 +55,7 @@ pub(super) struct StatusPages {
     replica: Arc<Replica>,
     rollback: Arc<Rollback>,
     usage: Arc<UsageSurvey>,
+    standstill: Arc<Standstill>,
     note: Mutex<serde_json::Value>,
 }
 
@@ -62,11 +64,13 @@ impl StatusPages {
         replica: &Arc<Replica>,
         rollback: &Arc<Rollback>,
         usage: &Arc<UsageSurvey>,
+        standstill: &Arc<Standstill>,
     ) -> Self {
         Self {
             replica: replica.clone(),
             rollback: rollback.clone(),
             usage: usage.clone(),
+            standstill: standstill.clone(),
             note: Mutex::default(),
         }
     }
@@ -117,6 +121,7 @@ impl StatusPages {
             committed: status.committed,
             applied: status.applied,
             disk_wait: replica.log.busy_for(),
+            standstill: self.standstill.own(),
             is_rolled_back: self.rollback.is_recovering(),
             degraded_links: replica.links.degraded(),
             members: member_list::applied(replica).members,

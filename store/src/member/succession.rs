@@ -165,8 +165,11 @@ impl<'a> Succession<'a> {
         let next = self.replica.progress.borrow().next;
         let stands_still = std::mem::replace(&mut self.next_applied, next) == next;
 
+        let is_holding_up =
+            (stands_still && next <= raft.last_index) || self.replica.log.is_backed_up();
+
         // Twice a follower's limit, so that followers on the same hardware have reported by then.
-        let limit = if stands_still && next <= raft.last_index {
+        let limit = if is_holding_up {
             2 * DISK_STALL
         } else {
             LEADER_DISK_STALL_MAX

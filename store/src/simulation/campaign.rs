@@ -19,7 +19,12 @@ const FIXED_SEEDS: std::ops::Range<u64> = 0..3;
 /// This is not a time, so that the verdict does not depend on the machine's speed.
 const PLANTED_SEEDS: u64 = 1000;
 /// Random faults hardly ever show these bugs, so written stories look for them.
-const LEFT_TO_STORIES: &[Bug] = &[Bug::WithdrawalHitsLaterCall, Bug::TransferNeverExpires];
+const LEFT_TO_STORIES: &[Bug] = &[
+    Bug::WithdrawalHitsLaterCall,
+    Bug::TransferNeverExpires,
+    Bug::LaggardHoldsLog,
+    Bug::ReceiptsNotSent,
+];
 
 /// A campaign of this many seeds fails unless it has reached every fault and every one of
 /// [`RARE_PATHS`].
@@ -48,6 +53,7 @@ const RARE_PATHS: &[&str] = &[
     "transferred leadership",
     "unknown outcomes",
     "watch cut off by a compaction",
+    "writes refused for overload",
 ];
 
 #[test]

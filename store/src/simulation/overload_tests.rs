@@ -1,20 +1,24 @@
 //! Stories of more load than a link or a disk carries.
 
+use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 
 use super::campaign::calm;
 use super::cluster::{Cluster, Machine, POLL};
 use super::executor::now;
 use super::overload::{
-    NARROWS, Narrow, Overload, SLOWEST_BYTES_PER_SECOND, await_small_write, commit_index, write,
+    Load, NARROWS, Narrow, Overload, SLOWEST_BYTES_PER_SECOND, await_small_write, commit_index,
+    write,
 };
 use super::plan::{Plan, RECOVERY_MAX};
-use super::stories::{MOMENT, check_on};
+use super::stories::{MOMENT, check_on, finds_on};
 use super::time::{sleep, timeout};
 use super::timeline::{self, note};
-use super::{executor, operator};
+use super::{Bug, executor, operator, planted};
+use crate::limits::STANDSTILL_MIN;
 use crate::member::Tuning;
 
 const MEGABYTE: usize = 1_000_000;
@@ -78,6 +82,39 @@ fn small_values_are_committed_over_a_slow_link() {
 }
 
 #[test]
+fn the_trial_finds_a_store_that_admits_every_write() {
+    let overload = Overload {
+        narrow: Narrow::FromLeader,
+        bytes_per_second: SLOWEST_BYTES_PER_SECOND,
+        value_bytes: 100_000,
+    };
+
+    let complaint = planted::with(Some(Bug::EveryWriteAdmitted), || complaint(overload));
+    assert!(complaint.is_some());
+}
+
+#[test]
+fn an_append_does_not_time_out_while_its_bytes_arrive() {
+    finds_on(
+        roomy(),
+        Bug::ReceiptsNotSent,
+        async |cluster, [leader, follower, _]| {
+            let caught_up = async {
+                fill(&leader, 1, MEGABYTE).await;
+                timeout(30 * MOMENT, await_applied(&follower, commit_index(cluster))).await
+            };
+
+            let [_, to_follower] = follower.links();
+            cluster
+                .switch
+                .share(&to_follower, 50_000, caught_up)
+                .await
+                .is_ok()
+        },
+    );
+}
+
+#[test]
 fn a_burst_that_fits_is_not_refused() {
     check_on(roomy(), async |_, [leader, follower, _]| {
         let burst = [&leader, &follower].into_iter().cycle().take(24);
@@ -104,13 +141,7 @@ fn writes_work_soon_after_a_burst_that_does_not_fit() {
 async fn catches_up_thriftily(cluster: &Cluster, follower: &Machine, missed: usize) -> bool {
     let [_, to_follower] = follower.links();
     let before = cluster.switch.carried(&to_follower);
-    let last = commit_index(cluster);
-
-    let caught_up = async {
-        while follower.status().is_none_or(|it| it.applied.0 < last) {
-            sleep(POLL).await;
-        }
-    };
+    let caught_up = await_applied(follower, commit_index(cluster));
     let switch = &cluster.switch;
     switch
         .share(&to_follower, SLOWEST_BYTES_PER_SECOND, caught_up)
@@ -119,6 +150,12 @@ async fn catches_up_thriftily(cluster: &Cluster, follower: &Machine, missed: usi
     let sent = cluster.switch.carried(&to_follower) - before;
     note(format_args!("{sent} bytes for {missed}, at {:?}", now()));
     10 * sent <= 12 * missed as u64
+}
+
+async fn await_applied(machine: &Machine, index: u64) {
+    while machine.status().is_none_or(|it| it.applied.0 < index) {
+        sleep(POLL).await;
+    }
 }
 
 async fn fill(machine: &Machine, values: usize, value_bytes: usize) {
@@ -149,5 +186,90 @@ fn a_follower_is_sent_only_what_it_has_missed_by_a_new_leader() {
         follower.hold(outage).await;
 
         catches_up_thriftily(cluster, &follower, 100 * 20_000).await
+    });
+}
+
+#[test]
+fn slow_disks_are_survived_like_a_slow_link() {
+    check_on(roomy(), async |cluster, machines| {
+        let load = Load {
+            bytes_per_second: 2_000_000,
+            value_bytes: 200_000,
+            // A new segment is filled with zeros first.
+            copies: 2,
+        };
+        for machine in &machines {
+            let rate = Some(load.bytes_per_second);
+            machine.disk.set(|faults| faults.bytes_per_second = rate);
+        }
+
+        let before = commit_index(cluster);
+        load.offer(|| cluster.any(), 10 * MOMENT).await;
+        let committed = commit_index(cluster) - before;
+        note(format_args!("{committed} of 50 values committed"));
+
+        let served = timeout(10 * MOMENT, await_small_write(&machines[0])).await;
+        committed >= 35 && served.is_ok()
+    });
+}
+
+#[test]
+fn a_slow_follower_holds_back_a_bounded_log() {
+    let mut plan = roomy();
+    plan.tuning.keep_bytes = 5 << 20;
+    plan.tuning.flush_entries = 1;
+
+    finds_on(
+        plan,
+        Bug::LaggardHoldsLog,
+        async |cluster, [leader, follower, _]| {
+            let load = async {
+                for _ in 0..10 {
+                    fill(&leader, 10, 200_000).await;
+                    sleep(MOMENT).await;
+                }
+            };
+            let [_, to_follower] = follower.links();
+            let switch = &cluster.switch;
+            switch
+                .share(&to_follower, SLOWEST_BYTES_PER_SECOND, load)
+                .await;
+
+            let paths = leader.disk.paths();
+            let is_segment = |path: &&PathBuf| path.extension().is_some_and(|it| it == "wal");
+            let segments = paths.iter().filter(is_segment).count();
+            note(format_args!("{segments} segments of 1 MiB"));
+            segments <= 10
+        },
+    );
+}
+
+#[test]
+fn every_member_knows_for_how_long_the_leader_commits_nothing() {
+    check_on(roomy(), async |cluster, machines| {
+        let reports = async || {
+            let ask = |machine: &Rc<Machine>| machine.call(async |it| it.member.is_at_standstill());
+            let answers = join_all(machines.iter().filter_map(ask)).await;
+            answers
+                .into_iter()
+                .filter(|it| matches!(it, Ok(true)))
+                .count()
+        };
+        let meanwhile = async {
+            sleep(STANDSTILL_MIN - MOMENT).await;
+            let early = reports().await;
+            sleep(3 * MOMENT).await;
+            (early, reports().await)
+        };
+
+        let [from_leader, _] = machines[0].links();
+        let slow = join(write(&machines[0], MEGABYTE, RECOVERY_MAX), meanwhile);
+        let switch = &cluster.switch;
+        let (written, during) = switch
+            .share(&from_leader, SLOWEST_BYTES_PER_SECOND, slow)
+            .await;
+
+        sleep(MOMENT).await;
+        written.is_ok() && during == (0, 3) && reports().await == 0
     });
 }

@@ -59,6 +59,9 @@ listed! {
         WinnerWithoutKey,
         WithdrawalHitsLaterCall,
         TransferNeverExpires,
+        EveryWriteAdmitted,
+        ReceiptsNotSent,
+        LaggardHoldsLog,
     }
 }
 

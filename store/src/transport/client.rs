@@ -26,9 +26,7 @@ use crate::cluster::versions::Versions;
 use crate::ids::MemberId;
 use crate::io::task::Spawner;
 use crate::io::time::{self, Instant, timeout_at};
-use crate::limits::{
-    PEER_CONNECT_STAGGER, PEER_CONNECT_TIMEOUT, PEER_RECONNECT_PAUSE, SNAPSHOT_CALL_TIMEOUT,
-};
+use crate::limits::{PEER_CONNECT_STAGGER, PEER_CONNECT_TIMEOUT, PEER_RECONNECT_PAUSE};
 use crate::metrics::{PeerMetrics, PeerTraffic};
 
 /// Reasons for which other members have rejected this one for good.
@@ -257,6 +255,23 @@ impl Client {
         }
     }
 
+    /// Sends a call that is large, or queues behind large ones. It fails only once the member has
+    /// been silent for `limit`, because a repeat would wait behind the original.
+    ///
+    /// # Errors
+    /// See [`PeerError`].
+    pub async fn call_unless_silent(
+        self: &Arc<Self>,
+        kind: Kind,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let connection = self.connect().await?;
+        let call = connection.call_unless_silent(kind, body, limit);
+        call.inspect_err(|_| self.traffic.sent_failures.inc())?
+            .await
+    }
+
     /// Connects before the first call, without the pause after a failure: the member may have
     /// started since.
     ///
@@ -279,6 +294,12 @@ impl Client {
 
     pub(crate) fn is_connected(&self) -> bool {
         self.open_connection().is_some()
+    }
+
+    /// The bytes of large calls that have got through since the last call of this.
+    pub(crate) fn take_receipts(&self) -> u64 {
+        let connection = self.open_connection();
+        connection.map_or(0, |connection| connection.take_receipts())
     }
 
     /// Whether bytes are under way, or an attempt to connect.
@@ -342,21 +363,16 @@ impl Client {
     /// Returns a new connection once `old` has stayed silent for `time_limit`, and throughout the
     /// new one's handshake.
     async fn open_if_silent(&self, old: &Connection, time_limit: Duration) -> Connection {
-        // Later calls queue behind the probe, so they do not delay it.
-        let time_limit = time_limit + old.backlog().min(SNAPSHOT_CALL_TIMEOUT);
-        let mut responses = old.responses();
-        time::sleep(time_limit).await;
-
         loop {
-            if old.responses() != responses {
-                responses = old.responses();
-                time::sleep(time_limit).await;
-                continue;
-            }
-            match self.open().await {
-                Ok(fresh) if old.responses() == responses => return fresh,
-                Ok(_) => {}
-                Err(_) => time::sleep(PEER_CONNECT_STAGGER / 2).await,
+            old.silence(time_limit).await;
+
+            let before = old.signs_of_life();
+            while old.signs_of_life() == before {
+                match self.open().await {
+                    Ok(fresh) if old.signs_of_life() == before => return fresh,
+                    Ok(_) => {}
+                    Err(_) => time::sleep(PEER_CONNECT_STAGGER / 2).await,
+                }
             }
         }
     }
@@ -517,6 +533,16 @@ pub(crate) struct Ordered(Arc<Connection>);
 impl Ordered {
     pub(crate) fn call(&self, kind: Kind, body: Bytes) -> Result<Call, PeerError> {
         self.0.call(kind, body)
+    }
+
+    /// The future waits for the response until the member has been silent for `limit`.
+    pub(crate) fn call_unless_silent(
+        &self,
+        kind: Kind,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<impl Future<Output = Result<Bytes, PeerError>> + use<>, PeerError> {
+        self.0.call_unless_silent(kind, body, limit)
     }
 
     /// Whether the other end knows this protocol.

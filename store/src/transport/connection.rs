@@ -3,6 +3,9 @@
 //!
 //! A call's number is the count of bytes sent up to its end, so a response also tells how much has
 //! been delivered.
+//!
+//! A call may wait behind others for any length of time, so its age says nothing about the other
+//! end. Silence does: a member that gets only a part of a call sends a [`RECEIPT`].
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -21,14 +24,19 @@ use tokio::sync::{mpsc, oneshot};
 use super::frame::{Frame, FrameReader, write_frames};
 use super::{Answer, Kind, PeerError};
 use crate::cluster::versions::Versions;
+use crate::codec;
 use crate::io::network::Stream;
 use crate::io::task::spawn;
-use crate::limits::{PEER_BYTES_PER_SECOND_MIN, PEER_CALLS_WAITING};
+use crate::io::time::sleep;
+use crate::limits::{PEER_BACKLOG_TIME_MAX, PEER_BYTES_PER_SECOND_MIN, PEER_CALLS_WAITING};
 use crate::metrics::PeerTraffic;
 
 /// Tags of responses.
 pub(super) const DONE: u8 = 0;
 pub(super) const REFUSED: u8 = 1;
+/// The number of a response that says how many bytes of unfinished calls have arrived since the
+/// last one. No call has it.
+pub(super) const RECEIPT: u64 = 0;
 
 #[derive(Default)]
 struct Waiting {
@@ -37,7 +45,9 @@ struct Waiting {
     closed: Option<String>,
     /// The highest number that has been answered.
     delivered: u64,
-    responses: u64,
+    signs_of_life: u64,
+    /// The sum of the receipts since [`Connection::take_receipts`].
+    confirmed_bytes: u64,
 }
 
 /// A connection, closed on drop.
@@ -97,14 +107,48 @@ impl Connection {
         self.reader.abort();
     }
 
-    /// The number of responses so far.
-    pub(super) fn responses(&self) -> u64 {
-        self.waiting.lock().responses
+    /// Grows whenever bytes arrive.
+    pub(super) fn signs_of_life(&self) -> u64 {
+        self.waiting.lock().signs_of_life
     }
 
-    /// How long the slowest link would take for the bytes that are not known to be delivered.
-    pub(super) fn backlog(&self) -> Duration {
-        Duration::from_millis(self.undelivered_bytes() * 1000 / PEER_BYTES_PER_SECOND_MIN)
+    /// The bytes of large calls that have got through since the last call of this.
+    pub(super) fn take_receipts(&self) -> u64 {
+        std::mem::take(&mut self.waiting.lock().confirmed_bytes)
+    }
+
+    /// Returns once nothing has arrived for `limit`, and for as long as the slowest link needs for
+    /// what is undelivered: a full socket or a lost packet delays even the first receipt.
+    pub(super) async fn silence(&self, limit: Duration) {
+        loop {
+            let before = self.signs_of_life();
+            let backlog_ms = self.undelivered_bytes() * 1000 / PEER_BYTES_PER_SECOND_MIN;
+            sleep(limit + Duration::from_millis(backlog_ms).min(PEER_BACKLOG_TIME_MAX)).await;
+
+            if self.signs_of_life() == before {
+                return;
+            }
+        }
+    }
+
+    /// Queues a call at once, and waits for its response until the other end has been silent for
+    /// `limit`.
+    pub(super) fn call_unless_silent(
+        self: &Arc<Self>,
+        kind: Kind,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<impl Future<Output = Result<Bytes, PeerError>> + use<>, PeerError> {
+        let call = self.call(kind, body)?;
+        let connection = self.clone();
+
+        Ok(async move {
+            tokio::select! {
+                biased;
+                answer = call => answer,
+                () = connection.silence(limit) => Err(PeerError::Lost(format!("silent for {limit:?}"))),
+            }
+        })
     }
 
     pub(super) fn undelivered_bytes(&self) -> u64 {
@@ -179,12 +223,20 @@ async fn receive(
     received: &IntCounter,
 ) -> String {
     loop {
-        let frame = match frames.next().await {
+        let frame = match frames.next(|_| waiting.lock().signs_of_life += 1).await {
             Ok(Some(frame)) => frame,
             Ok(None) => return "closed by the peer".to_owned(),
             Err(error) => return error.to_string(),
         };
         received.inc_by(frame.wire_bytes());
+        if frame.number == RECEIPT {
+            let bytes: u64 = codec::decode(&frame.body).unwrap_or_default();
+            let mut waiting = waiting.lock();
+            waiting.confirmed_bytes = waiting.confirmed_bytes.saturating_add(bytes);
+            waiting.signs_of_life += 1;
+            continue;
+        }
+
         let answer = match frame.tag {
             DONE => Ok(frame.body),
             _ => Err(String::from_utf8_lossy(&frame.body).into_owned()),
@@ -192,7 +244,7 @@ async fn receive(
 
         let mut waiting = waiting.lock();
         waiting.delivered = waiting.delivered.max(frame.number);
-        waiting.responses += 1;
+        waiting.signs_of_life += 1;
         // The caller may have timed out.
         if let Some(call) = waiting.calls.remove(&frame.number) {
             let _ = call.send(answer);

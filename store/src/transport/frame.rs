@@ -36,6 +36,8 @@ impl Frame {
 pub(crate) struct FrameReader<R> {
     stream: R,
     buffer: BytesMut,
+    /// The size of the latest read, until it has been reported as a part.
+    unreported_bytes: u64,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
@@ -43,26 +45,34 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self {
             stream,
             buffer: BytesMut::new(),
+            unreported_bytes: 0,
         }
     }
 
-    /// The next frame, or `None` at the end of the stream. Cancel safe.
-    pub(crate) async fn next(&mut self) -> io::Result<Option<Frame>> {
+    /// The next frame, or `None` at the end of the stream. Whenever some of the frame has arrived,
+    /// but not all, it calls `on_part` with the size of that read. Cancel safe.
+    pub(crate) async fn next(&mut self, mut on_part: impl FnMut(u64)) -> io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = take(&mut self.buffer)? {
                 return Ok(Some(frame));
+            }
+            let bytes = std::mem::take(&mut self.unreported_bytes);
+            if bytes > 0 && !self.buffer.is_empty() {
+                on_part(bytes);
             }
 
             if self.buffer.capacity() - self.buffer.len() < READ_LEAST {
                 self.buffer.reserve(READ_CHUNK);
             }
-            if self.stream.read_buf(&mut self.buffer).await? == 0 {
+            let read = self.stream.read_buf(&mut self.buffer).await?;
+            if read == 0 {
                 return if self.buffer.is_empty() {
                     Ok(None)
                 } else {
                     Err(io::ErrorKind::UnexpectedEof.into())
                 };
             }
+            self.unreported_bytes = read as u64;
         }
     }
 }
@@ -169,14 +179,14 @@ mod tests {
         drop(queue);
         let mut reader = FrameReader::new(far);
         for (number, size) in sizes.into_iter().enumerate() {
-            let frame = reader.next().await.unwrap().unwrap();
+            let frame = reader.next(drop).await.unwrap().unwrap();
             assert_eq!(
                 (frame.tag, frame.number, frame.body.len()),
                 (7, number as u64, size)
             );
             assert!(frame.body.iter().all(|byte| *byte == number as u8));
         }
-        assert_eq!(reader.next().await.unwrap(), None);
+        assert_eq!(reader.next(drop).await.unwrap(), None);
         writer.await.unwrap().unwrap();
     }
 
@@ -196,7 +206,7 @@ mod tests {
         let mut reader = FrameReader::new(far);
 
         assert!(
-            tokio::time::timeout(std::time::Duration::from_secs(60), reader.next())
+            tokio::time::timeout(std::time::Duration::from_secs(60), reader.next(drop))
                 .await
                 .is_ok()
         );
@@ -207,7 +217,7 @@ mod tests {
         let bytes = u32::MAX.to_le_bytes().to_vec();
         let mut reader = FrameReader::new(std::io::Cursor::new([bytes, vec![0; 20]].concat()));
         assert_eq!(
-            reader.next().await.unwrap_err().kind(),
+            reader.next(drop).await.unwrap_err().kind(),
             io::ErrorKind::InvalidData
         );
     }

@@ -15,15 +15,17 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::admission::Admission;
-use super::connection::{DONE, REFUSED};
+use super::connection::{DONE, RECEIPT, REFUSED};
 use super::frame::{Frame, FrameReader, write_frames};
 use super::slots::Slot;
 use super::{Answer, JOINER, Kind, Service, handshake, status_pages};
+use crate::codec;
 use crate::io::network::{Listener, Stream};
 use crate::io::task::{FuturesUnordered, spawn};
-use crate::io::time::{sleep, timeout};
+use crate::io::time::{Instant, sleep, timeout};
 use crate::limits::{
     PEER_ACCEPT_PAUSE, PEER_CALLS_RUNNING, PEER_CALLS_WAITING, PEER_HANDSHAKE_TIMEOUT,
+    PEER_RECEIPT_INTERVAL, PROPOSALS_MAX,
 };
 use crate::metrics::PeerTraffic;
 
@@ -223,11 +225,24 @@ async fn run_calls(
 ) -> io::Result<()> {
     let (read, write) = tokio::io::split(stream);
     let mut frames = FrameReader::new(read);
-    let (out, queue) = mpsc::channel(PEER_CALLS_WAITING);
+    // All of a follower's proposals may be refused at once.
+    let (out, queue) = mpsc::channel(PEER_CALLS_WAITING + PROPOSALS_MAX);
     let writer = write_frames(write, queue);
     tokio::pin!(writer);
     let mut running: FuturesUnordered<Running> = FuturesUnordered::default();
     let sent = &traffic.sent_bytes;
+
+    let mut receipt_due = Instant::now();
+    let mut unconfirmed_bytes = 0;
+    let mut send_receipt = |bytes| {
+        unconfirmed_bytes += bytes;
+        if Instant::now() >= receipt_due && !planted!(ReceiptsNotSent) {
+            receipt_due = Instant::now() + PEER_RECEIPT_INTERVAL;
+            let body = codec::encode::<u64>(&std::mem::take(&mut unconfirmed_bytes));
+            // A caller that does not read has no use for it.
+            let _ = send(&out, sent, frame(RECEIPT, Ok(body.into())));
+        }
+    };
 
     loop {
         tokio::select! {
@@ -238,7 +253,7 @@ async fn run_calls(
                     send(&out, sent, answer)?;
                 }
             }
-            frame = frames.next(), if running.len() < PEER_CALLS_RUNNING => {
+            frame = frames.next(&mut send_receipt), if running.len() < PEER_CALLS_RUNNING => {
                 let Some(frame) = frame? else { return Ok(()) };
                 traffic.received_bytes.inc_by(frame.wire_bytes());
                 let Frame { tag, number, body } = frame;

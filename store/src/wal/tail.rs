@@ -205,6 +205,11 @@ impl Tail {
         }
     }
 
+    /// By how much the cache is over budget, for entries that are not written yet.
+    pub(crate) fn excess_bytes(&self) -> usize {
+        self.cache_bytes.saturating_sub(self.cache_bytes_max)
+    }
+
     /// Evicts the oldest written entries while the cache is over budget.
     pub(crate) fn evict(&mut self) {
         assert_eq!(

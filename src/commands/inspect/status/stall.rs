@@ -25,6 +25,8 @@ pub enum Stall {
     Rollback,
     /// Large messages of the leader do not reach it in time, so it could not carry the load.
     Link,
+    /// The member leads, and has committed none of its entries for this long.
+    Commit(Duration),
 }
 
 /// A timeout for a LAN, on a path with this round trip.
@@ -46,6 +48,10 @@ impl Stall {
         }
         if overview.is_rolled_back {
             return Some(Self::Rollback);
+        }
+
+        if let Some(length) = overview.standstill {
+            return Some(Self::Commit(length));
         }
 
         let leader = leader?;
@@ -107,6 +113,18 @@ mod tests {
 
         let stall = Stall::of(&member, Some(&leader), Duration::ZERO, async || None).await;
         assert_eq!(stall, Some(Stall::Link));
+    }
+
+    #[tokio::test]
+    async fn a_leader_that_commits_nothing_stalls() {
+        let length = Duration::from_secs(9);
+        let leader = Overview {
+            standstill: Some(length),
+            ..Overview::default()
+        };
+
+        let stall = Stall::of(&leader, Some(&leader), Duration::ZERO, async || None).await;
+        assert_eq!(stall, Some(Stall::Commit(length)));
     }
 
     #[tokio::test]

@@ -41,6 +41,13 @@ fn stalled(name: &str, stall: Stall) -> Problem {
             format!("large messages from the leader reach server {name} too slowly, or not at all"),
             "run `kontiki check` there, which tests the path MTU; otherwise check the link's bandwidth",
         ),
+        Stall::Commit(length) => critical(
+            format!(
+                "the leader, server {name}, has committed no write for {} s",
+                length.as_secs()
+            ),
+            "run `kontiki check` on each server, which tests its disk; otherwise check the bandwidth between the servers",
+        ),
         Stall::Replication(wait) => warning(
             format!("server {name} is behind, and has stored no entry within {wait:.0?}"),
             "run `kontiki check` there, which tests its disk and the path MTU; wait if the leader logs that it is sending a snapshot",
