@@ -36,6 +36,10 @@ const TABLE_BYTES: u64 = 8 << 20;
 /// Until it ends, a compaction holds its data twice. Deleting its inputs then stalls some disks.
 const COMPACTION_BYTES_MAX: u64 = 32 << 20;
 
+/// The layout of new tables. RocksDB's default rises with its releases, but tables reach members of
+/// the previous release in snapshots, and stay after a downgrade. Raising it is a new data format.
+const TABLE_FORMAT_VERSION: i32 = 7;
+
 /// Slices of a full manual compaction.
 const COMPACT_SLICES: i64 = 32;
 
@@ -302,6 +306,7 @@ fn database_options(options: EngineOptions) -> Options {
 
 fn family_options(cache: &Cache, write_buffer_bytes: usize) -> Options {
     let mut blocks = BlockBasedOptions::default();
+    blocks.set_format_version(TABLE_FORMAT_VERSION);
     blocks.set_block_cache(cache);
     blocks.set_block_size(8 << 10);
     // The index of one large table would displace a whole shard of the cache at every read.

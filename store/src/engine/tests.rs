@@ -193,3 +193,19 @@ fn many_records_come_in_the_order_of_their_stamps_or_not_at_all() {
         }
     });
 }
+
+#[test]
+fn tables_are_written_in_the_format_that_earlier_releases_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::open(dir.path(), OPTIONS).unwrap();
+    put(&engine, "a");
+    engine.flush().unwrap();
+
+    // A table ends with its format version, and a magic number of eight bytes.
+    let tables = files(dir.path()).filter(|file| file.extension().is_some_and(|it| it == "sst"));
+    let version = |table| {
+        let bytes = std::fs::read(table).unwrap();
+        u32::from_le_bytes(*bytes[..bytes.len() - 8].last_chunk().unwrap())
+    };
+    assert_eq!(tables.map(version).collect::<Vec<_>>(), [7, 7]);
+}
