@@ -7,10 +7,13 @@
 
 pub mod compare;
 pub mod cost;
+pub mod count;
 pub mod entry;
 mod heads;
 pub mod index;
 pub mod interval;
 pub mod range;
 pub mod record;
+mod selection;
+pub(crate) mod steps;
 pub mod tree;

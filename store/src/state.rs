@@ -306,15 +306,14 @@ impl State {
         // Published before the data, so that whoever sees a change also sees the permissions that
         // preceded it.
         self.core.publish_auth(auth, &token_changes);
-        // `_published` is freed at the end, when readers no longer wait for the lock.
-        let (compacted, _published) = self.hub.publish(blocks, || {
+        let compacted = self.hub.publish(blocks, || {
             let mut index = self.core.index.write();
             let compacted = floor > index.floor();
-            let published = index.publish(revision, floor);
+            index.publish(revision, floor);
             drop(index);
 
             self.core.set_applied(watermark.applied.clone());
-            (compacted, published)
+            compacted
         });
 
         self.applied = watermark.applied;

@@ -6,13 +6,17 @@
 use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
 use pb::compare::CompareTarget;
-use pb::range_request::SortTarget;
 use pb::request_op::Request;
 
 use super::index::{At, Index};
 use super::interval::Interval;
 use super::range;
+use super::selection::Selection;
 use crate::limits;
+
+/// Steps of a search that cost as much as one key that is read or written. A step only looks at an
+/// entry in memory.
+const STEPS_PER_KEY: usize = 4;
 
 /// The keys that may still be visited, and the bytes that may still be copied.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +48,18 @@ impl Budget {
         self.bytes = self.bytes.checked_sub(bytes).ok_or(Heavy)?;
         Ok(())
     }
+
+    pub(crate) fn spend_steps(&mut self, steps: usize) -> Result<(), Heavy> {
+        self.spend(steps / STEPS_PER_KEY, 0)
+    }
+
+    pub(super) fn keys(&self) -> usize {
+        self.keys
+    }
+
+    pub(super) fn steps(&self) -> usize {
+        self.keys * STEPS_PER_KEY
+    }
 }
 
 /// Charges operations to a budget.
@@ -66,21 +82,8 @@ impl Estimate<'_> {
             self.current
         };
 
-        // Unless the index knows the count, all keys are visited whatever the limit.
-        let keys_max = match self.index.knows_count(at) {
-            true if request.count_only => return self.budget.spend(1, 0),
-            true => range::fetched_max(request),
-            false => usize::MAX,
-        };
-
-        let bare =
-            request.count_only || (request.keys_only && request.sort_target() != SortTarget::Value);
-        self.index.charge(
-            &Interval::of(&request.key, &request.range_end),
-            at,
-            (keys_max, bare),
-            self.budget,
-        )
+        self.budget.spend(1, 0)?;
+        range::charge(self.index, at, request, self.budget)
     }
 
     pub(crate) fn put(&mut self, request: &pb::PutRequest) -> Result<(), Heavy> {
@@ -127,16 +130,16 @@ impl Estimate<'_> {
         range_end: &Bytes,
         with_values: bool,
     ) -> Result<(), Heavy> {
+        self.budget.spend(1, 0)?;
         if range_end.is_empty() && !with_values {
             // Most writes, which need no lookup.
-            return self.budget.spend(1, 0);
+            return Ok(());
         }
 
-        self.index.charge(
-            &Interval::of(key, range_end),
-            self.current,
-            (usize::MAX, !with_values),
-            self.budget,
-        )
+        let interval = Interval::of(key, range_end);
+        if let Some(bounds) = interval.bounds() {
+            Selection::all(self.current, !with_values).charge(self.index, bounds, self.budget)?;
+        }
+        Ok(())
     }
 }

@@ -4,17 +4,17 @@
 //! published revision, so until then they see the previous versions. Values are not stored here,
 //! except for a bounded cache of small recent ones.
 
-use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use kontiki_api::mvccpb::KeyValue;
+use parking_lot::RwLock;
 
-use super::cost::{Budget, Heavy};
+use super::count::Counts;
 use super::entry::{Entry, Past, Version};
-use super::interval::Interval;
+use super::interval::{Bounds, Interval};
 use super::record::{Kind, STAMP_BYTES, Stamp};
-use super::tree::{Previous, Tree};
+use super::tree::{Order, Previous, Tree, Visitor};
 use crate::limits;
 
 /// The point in time that a read sees.
@@ -25,43 +25,22 @@ pub enum At {
     Revision(i64),
 }
 
-/// Where to find a live version.
-#[derive(Clone, Debug)]
-pub enum Located {
-    Cached(Bytes),
-    /// Requested without its value, and served from the index.
-    Bare(KeyValue),
-    Stored(Stamp),
-}
-
-/// The accumulated results of a walk.
-#[derive(Debug, Default)]
-pub struct Found {
-    pub located: Vec<Located>,
-    /// Live keys seen, including those beyond the limit.
-    pub count: usize,
-}
-
-/// The parameters of a walk over the index, which proceeds in slices.
-#[derive(Clone, Copy, Debug)]
-pub struct Walk<'a> {
-    pub end: Bound<&'a [u8]>,
-    pub at: At,
-    /// Whether to omit values.
-    pub bare: bool,
-    /// The maximum number of keys to locate.
-    pub limit: usize,
-    /// Whether to continue counting beyond the limit.
-    pub count_all: bool,
+impl At {
+    /// The last revision whose changes are visible.
+    pub(super) fn revision(self) -> i64 {
+        match self {
+            Self::Newest => i64::MAX,
+            Self::Revision(revision) => revision,
+        }
+    }
 }
 
 #[derive(Debug)]
 pub struct Index {
-    tree: Tree,
+    pub(super) tree: Tree,
+    pub(super) counts: Counts,
     revision: i64,
     floor: i64,
-    /// Keys changed since the last publication.
-    staged: Vec<Bytes>,
     cached_bytes: usize,
     cache_bytes_max: usize,
     /// The key at which the next eviction starts, like a clock hand.
@@ -73,9 +52,9 @@ impl Index {
     pub fn new(revision: i64, floor: i64, cache_bytes_max: usize) -> Self {
         Self {
             tree: Tree::default(),
+            counts: Counts::default(),
             revision,
             floor,
-            staged: Vec::new(),
             cached_bytes: 0,
             cache_bytes_max,
             hand: Box::default(),
@@ -104,7 +83,6 @@ impl Index {
 
     /// Records a change; `record` is the encoded form of `kv`.
     pub fn record(&mut self, stamp: Stamp, kind: Kind, kv: &KeyValue, record: Bytes) -> Previous {
-        self.staged.push(kv.key.clone());
         let cacheable = kind == Kind::Put
             && record.len() <= limits::CACHED_RECORD_BYTES_MAX
             && self.cache_bytes_max > 0;
@@ -133,77 +111,41 @@ impl Index {
         self.tree.record(&kv.key, version, None)
     }
 
-    /// Makes all recorded changes visible to readers. Returns their keys, to be freed once the lock
-    /// is released.
-    pub fn publish(&mut self, revision: i64, floor: i64) -> Vec<Bytes> {
+    /// Makes all recorded changes visible to readers.
+    pub fn publish(&mut self, revision: i64, floor: i64) {
         assert!(
             revision >= self.revision && floor >= self.floor,
             "revision and floor never decrease"
         );
         self.revision = revision;
         self.floor = floor;
-        std::mem::take(&mut self.staged)
     }
 
-    /// Whether [`Index::count`] has an answer: at the newest revision, and at the published one
-    /// unless very many changes are unpublished.
-    pub fn knows_count(&self, at: At) -> bool {
-        at == At::Newest
-            || (at == At::Revision(self.revision) && self.staged.len() <= limits::INDEX_SLICE_KEYS)
-    }
-
-    /// The number of live keys in a range, if it can be determined without a walk.
-    pub fn count(&self, interval: &Interval, at: At) -> Option<usize> {
-        let Some((start, end)) = interval.bounds() else {
-            return Some(0);
-        };
-        match at {
-            At::Newest => Some(self.tree.count(start, end)),
-            At::Revision(revision) if self.knows_count(at) => {
-                // The tree counts the newest versions, so take back the unpublished changes.
-                let staged: BTreeSet<&Bytes> = self
-                    .staged
-                    .iter()
-                    .filter(|key| interval.contains(key))
-                    .collect();
-                let entries = staged.into_iter().filter_map(|key| self.tree.get(key));
-                let mut now = 0;
-                let mut then = 0;
-                for entry in entries {
-                    now += usize::from(entry.is_live());
-                    then += usize::from(entry.live_at(revision));
+    /// Searches in ascending or descending key order, and lets the writer in between two slices.
+    pub(super) fn search_in_slices(
+        index: &RwLock<Self>,
+        (start, end): Bounds,
+        order: Order,
+        visitor: &mut impl Visitor,
+    ) {
+        let mut next: Option<Vec<u8>> = None;
+        loop {
+            let rest = match (&next, order) {
+                (None, _) => (start, end),
+                (Some(key), Order::Ascending) => (&key[..], end),
+                (Some(key), Order::Descending) => (start, Bound::Included(&key[..])),
+                (Some(_), Order::Oldest | Order::Newest) => {
+                    unreachable!("only a search in key order is resumed")
                 }
-                Some(self.tree.count(start, end) + then - now)
+            };
+
+            let locked = index.read();
+            let steps_max = limits::INDEX_SLICE_KEYS;
+            next = locked.tree.search(rest, order, steps_max, visitor).next;
+            if next.is_none() {
+                return;
             }
-            At::Revision(_) => None,
         }
-    }
-
-    /// Walks one slice from `from` on; returns the start of the next one, if any.
-    pub fn walk(&self, from: &[u8], walk: Walk, found: &mut Found) -> Option<Vec<u8>> {
-        let mut left = limits::INDEX_SLICE_KEYS;
-        let mut next = None;
-        let _ = self.tree.scan(from, walk.end, &mut |entry| {
-            if left == 0 {
-                next = Some(entry.key.to_vec());
-                return ControlFlow::Break(());
-            }
-            left -= 1;
-
-            // A response counts all keys of its range, also those beyond the limit.
-            let full = found.located.len() >= walk.limit;
-            if full && !walk.count_all {
-                return ControlFlow::Break(());
-            }
-            if let Some(located) = locate(entry, walk.at, walk.bare) {
-                found.count += 1;
-                if !full {
-                    found.located.push(located);
-                }
-            }
-            ControlFlow::Continue(())
-        });
-        next
     }
 
     /// Visits a slice of keys, each with the size of all its versions; returns the start of the
@@ -215,7 +157,7 @@ impl Index {
     ) -> Option<Vec<u8>> {
         let mut versions = 0;
         let mut next = None;
-        let _ = self.tree.scan(from, Bound::Unbounded, &mut |entry| {
+        self.tree.scan((from, Bound::Unbounded), &mut |entry| {
             if versions >= limits::INDEX_SLICE_KEYS {
                 next = Some(entry.key.to_vec());
                 return ControlFlow::Break(());
@@ -228,50 +170,6 @@ impl Index {
         next
     }
 
-    /// Charges a walk that ends after `keys_max` live keys, and reads no values if `bare`.
-    /// Tombstones count as keys.
-    ///
-    /// # Errors
-    /// As soon as `budget` is spent.
-    pub fn charge(
-        &self,
-        interval: &Interval,
-        at: At,
-        (keys_max, bare): (usize, bool),
-        budget: &mut Budget,
-    ) -> Result<(), Heavy> {
-        budget.spend(1, 0)?;
-        let Some((start, end)) = interval.bounds() else {
-            return Ok(());
-        };
-
-        let revision = if let At::Revision(revision) = at {
-            revision
-        } else {
-            i64::MAX
-        };
-
-        let mut charged = Ok(());
-        let mut live = 0;
-        let _ = self.tree.scan(start, end, &mut |entry| {
-            let version = entry.at(revision).filter(Past::live);
-            // The index describes only the newest version; of others, even a bare read loads the
-            // record.
-            let loaded = version.filter(|version| !bare || version.stamp != entry.newest().stamp);
-            charged = budget.spend(
-                1,
-                loaded.map_or(entry.key.len(), |version| version.size() as usize),
-            );
-            live += usize::from(version.is_some());
-            if charged.is_err() || live >= keys_max {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
-        });
-        charged
-    }
-
     /// The changes of a range's keys at the revisions `from` to `newest`, in order; `None` if the
     /// range holds more than `keys_max` keys. The result is complete up to the revision of the
     /// `count`-th change; later changes may be missing.
@@ -282,10 +180,10 @@ impl Index {
         keys_max: usize,
         count: usize,
     ) -> Option<Vec<Past>> {
-        let (start, end) = interval.bounds()?;
+        let bounds = interval.bounds()?;
         let mut keys = 0;
         let mut changes = Vec::new();
-        let _ = self.tree.scan(start, end, &mut |entry| {
+        self.tree.scan(bounds, &mut |entry| {
             keys += 1;
             if keys > keys_max {
                 return ControlFlow::Break(());
@@ -345,36 +243,6 @@ impl Index {
             let next = self.tree.evict_leaf(&self.hand, &mut self.cached_bytes);
             self.hand = next.unwrap_or_default();
         }
-    }
-}
-
-fn locate(entry: &Entry, at: At, bare: bool) -> Option<Located> {
-    let newest = entry.newest();
-    if at == At::Newest || matches!(at, At::Revision(revision) if newest.stamp.main <= revision) {
-        return newest.live.then(|| match (entry.cached(), bare) {
-            (_, true) => Located::Bare(bare_kv(&entry.key, &newest)),
-            (Some(record), false) => Located::Cached(record.clone()),
-            (None, false) => Located::Stored(newest.stamp),
-        });
-    }
-    let At::Revision(revision) = at else {
-        unreachable!("the newest version is handled above")
-    };
-    entry
-        .at(revision)
-        .filter(Past::live)
-        .map(|past| Located::Stored(past.stamp))
-}
-
-/// A version as a `KeyValue` without its value.
-pub fn bare_kv(key: &[u8], version: &Version) -> KeyValue {
-    KeyValue {
-        key: Bytes::copy_from_slice(key),
-        create_revision: version.create_revision,
-        mod_revision: version.stamp.main,
-        version: version.version,
-        value: Bytes::new(),
-        lease: version.lease,
     }
 }
 

@@ -4,6 +4,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::steps;
+
 /// The keys selected by `key` and `range_end`, by etcd's rules: without an end it is a single key,
 /// an end of one zero byte is unbounded, and an end that is not above the key makes an empty range,
 /// which is not an error.
@@ -20,6 +22,9 @@ enum End {
     Before(Bytes),
     Unbounded,
 }
+
+/// The first key and the upper bound of a range.
+pub type Bounds<'a> = (&'a [u8], Bound<&'a [u8]>);
 
 impl Interval {
     pub fn of(key: &Bytes, range_end: &Bytes) -> Self {
@@ -57,6 +62,7 @@ impl Interval {
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
+        steps::note();
         match &self.end {
             End::Single => key == self.start.as_ref(),
             End::Before(end) => self.start.as_ref() <= key && key < end.as_ref(),
@@ -64,8 +70,38 @@ impl Interval {
         }
     }
 
-    /// The first key and the upper bound; `None` if the range is empty.
-    pub fn bounds(&self) -> Option<(&[u8], Bound<&[u8]>)> {
+    /// Whether `other` lies within this range. A single key covers only itself.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        self.contains(&other.start)
+            && match (&self.end, &other.end) {
+                (End::Unbounded, _) | (_, End::Single) => true,
+                (End::Before(end), End::Before(other)) => other <= end,
+                (End::Single, _) | (_, End::Unbounded) => false,
+            }
+    }
+
+    /// The size of the start and the end.
+    pub(crate) fn key_bytes(&self) -> usize {
+        match &self.end {
+            End::Before(end) => self.start.len() + end.len(),
+            End::Single | End::Unbounded => self.start.len(),
+        }
+    }
+
+    /// A copy that does not keep the buffer of a request alive.
+    pub(crate) fn copied(&self) -> Self {
+        let end = match &self.end {
+            End::Before(end) => End::Before(Bytes::copy_from_slice(end)),
+            End::Single | End::Unbounded => self.end.clone(),
+        };
+        Self {
+            start: Bytes::copy_from_slice(&self.start),
+            end,
+        }
+    }
+
+    /// `None` if the range is empty.
+    pub fn bounds(&self) -> Option<Bounds<'_>> {
         if self.is_empty() {
             return None;
         }

@@ -13,9 +13,12 @@ use kontiki_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kontiki_api::mvccpb::KeyValue;
 use parking_lot::RwLock;
 
-use super::index::{At, Found, Index, Located, Walk};
+use super::cost::{Budget, Heavy};
+use super::count;
+use super::index::{At, Index};
 use super::interval::Interval;
 use super::record::{self, Stamp};
+use super::selection::{Filter, Located, Rank, Selection};
 
 /// Storage of records.
 pub trait Records {
@@ -46,43 +49,35 @@ pub struct Ranged {
 /// [`Gone`] when compaction has overtaken `at`.
 pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone> {
     let interval = Interval::of(&request.key, &request.range_end);
-    let Some((start, end)) = interval.bounds() else {
+    let Some(bounds) = interval.bounds() else {
         return Ok(Ranged::default());
     };
-
-    // A negative limit is none, like 0.
-    let limit = usize::try_from(request.limit).unwrap_or(0);
-    let shape = Shape::of(request);
-    let counted = view.index.read().count(&interval, at);
-    if request.count_only
-        && let Some(count) = counted
-    {
+    let count_all = || count::count(view.index, &interval, at);
+    if request.count_only {
         return Ok(Ranged {
-            count: as_i64(count),
+            count: as_i64(count_all()),
             ..Ranged::default()
         });
     }
 
-    let walk = Walk {
-        end,
-        at,
-        bare: request.keys_only && shape.target != SortTarget::Value,
-        limit: if request.count_only {
-            0
-        } else {
-            fetched_max(request)
-        },
-        count_all: counted.is_none(),
-    };
-    let found = walk_all(view, start, walk);
-    let count = as_i64(counted.unwrap_or(found.count));
+    let selection = selection(at, request);
+    let mut kvs = load(view, selection.locate(view.index, bounds))?;
+    let loaded = kvs.len();
+    // A response counts all keys of its range, also those that are filtered or beyond the limit.
+    let count = as_i64(if selection.is_whole(loaded) {
+        loaded
+    } else {
+        count_all()
+    });
 
-    let mut kvs = load(view, found.located)?;
-    kvs.retain(|kv| shape.keeps(kv));
-    shape.sort(&mut kvs);
-    let more = limit > 0 && kvs.len() > limit;
-    if more {
-        kvs.truncate(limit);
+    kvs.retain(|kv| selection.filter.keeps(kv));
+    sort(request, &mut kvs);
+    let limit = limit(request).unwrap_or(usize::MAX);
+    let more = kvs.len() > limit;
+    kvs.truncate(limit);
+    if kvs.len() < loaded {
+        // The caller may keep the answer for long, as the waiter of a lock does.
+        kvs.shrink_to(2 * kvs.len());
     }
 
     if request.keys_only {
@@ -97,13 +92,25 @@ pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone>
     })
 }
 
-/// The keys that a range reads: one more than its limit, to determine `more`. Filters and sorting
-/// need all keys first.
-pub(super) fn fetched_max(request: &RangeRequest) -> usize {
-    match usize::try_from(request.limit) {
-        Ok(limit) if limit > 0 && !Shape::of(request).wants_all => limit + 1,
-        _ => usize::MAX,
+/// Charges [`range`].
+pub(super) fn charge(
+    index: &Index,
+    at: At,
+    request: &RangeRequest,
+    budget: &mut Budget,
+) -> Result<(), Heavy> {
+    let interval = Interval::of(&request.key, &request.range_end);
+    let Some(bounds) = interval.bounds() else {
+        return Ok(());
+    };
+
+    if !request.count_only {
+        let selection = selection(at, request);
+        if selection.is_whole(selection.charge(index, bounds, budget)?) {
+            return Ok(());
+        }
     }
+    count::charge(index, &interval, at, budget)
 }
 
 /// All live keys of an interval, without values if `bare`.
@@ -111,17 +118,10 @@ pub(super) fn fetched_max(request: &RangeRequest) -> usize {
 /// # Errors
 /// As [`range`].
 pub fn all(view: View, at: At, interval: &Interval, bare: bool) -> Result<Vec<KeyValue>, Gone> {
-    let Some((start, end)) = interval.bounds() else {
+    let Some(bounds) = interval.bounds() else {
         return Ok(Vec::new());
     };
-    let walk = Walk {
-        end,
-        at,
-        bare,
-        limit: usize::MAX,
-        count_all: false,
-    };
-    load(view, walk_all(view, start, walk).located)
+    load(view, Selection::all(at, bare).locate(view.index, bounds))
 }
 
 /// Reads a single key.
@@ -132,13 +132,47 @@ pub fn get(view: View, at: At, key: &Bytes) -> Result<Option<KeyValue>, Gone> {
     Ok(all(view, at, &Interval::single(key.clone()), false)?.pop())
 }
 
-fn walk_all(view: View, start: &[u8], walk: Walk) -> Found {
-    let mut found = Found::default();
-    let mut next = view.index.read().walk(start, walk, &mut found);
-    while let Some(from) = next {
-        next = view.index.read().walk(&from, walk, &mut found);
+/// A negative limit is none, like 0.
+fn limit(request: &RangeRequest) -> Option<usize> {
+    usize::try_from(request.limit)
+        .ok()
+        .filter(|limit| *limit > 0)
+}
+
+fn selection(at: At, request: &RangeRequest) -> Selection {
+    let bare = request.keys_only && request.sort_target() != SortTarget::Value;
+    let all = Selection {
+        filter: Filter::of(request),
+        ..Selection::all(at, bare)
+    };
+    let Some(limit) = limit(request) else {
+        return all;
+    };
+
+    let rank = match request.sort_target() {
+        // As in etcd, a sort target without an order or a filter sorts only the first keys.
+        _ if request.sort_order() == SortOrder::None && !has_filter(request) => Rank::Key,
+        SortTarget::Key => Rank::Key,
+        SortTarget::Version => Rank::Version,
+        SortTarget::Create => Rank::Create,
+        SortTarget::Mod => Rank::Mod,
+        // The index does not know the values.
+        SortTarget::Value => return all,
+    };
+    Selection {
+        // One more, to determine `more`.
+        keys_max: limit + 1,
+        rank,
+        descending: request.sort_order() == SortOrder::Descend,
+        ..all
     }
-    found
+}
+
+fn has_filter(request: &RangeRequest) -> bool {
+    request.min_mod_revision != 0
+        || request.max_mod_revision != 0
+        || request.min_create_revision != 0
+        || request.max_create_revision != 0
 }
 
 fn load(view: View, located: Vec<Located>) -> Result<Vec<KeyValue>, Gone> {
@@ -165,94 +199,31 @@ fn load(view: View, located: Vec<Located>) -> Result<Vec<KeyValue>, Gone> {
     Ok(kvs.collect())
 }
 
-/// The options for filtering and sorting.
-struct Shape<'a> {
-    request: &'a RangeRequest,
-    order: SortOrder,
-    target: SortTarget,
-    wants_all: bool,
+/// As in etcd, a sort target without an order sorts ascending, and ties stay in key order.
+fn sort(request: &RangeRequest, kvs: &mut [KeyValue]) {
+    let target = request.sort_target();
+    let descending = request.sort_order() == SortOrder::Descend;
+    if target == SortTarget::Key && !descending {
+        return;
+    }
+
+    kvs.sort_by(|a, b| {
+        let order = compare(target, a, b);
+        let order = if descending { order.reverse() } else { order };
+        order.then_with(|| a.key.cmp(&b.key))
+    });
 }
 
-impl<'a> Shape<'a> {
-    fn of(request: &'a RangeRequest) -> Self {
-        let filtered = request.min_mod_revision != 0
-            || request.max_mod_revision != 0
-            || request.min_create_revision != 0
-            || request.max_create_revision != 0;
-        let order = request.sort_order();
-        let target = request.sort_target();
-        let reads_in_key_order = matches!(
-            (order, target),
-            (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key)
-        );
-        Self {
-            request,
-            order,
-            target,
-            wants_all: filtered || !reads_in_key_order,
-        }
-    }
-
-    fn keeps(&self, kv: &KeyValue) -> bool {
-        let within = |value: i64, min: i64, max: i64| {
-            (min == 0 || value >= min) && (max == 0 || value <= max)
-        };
-        within(
-            kv.mod_revision,
-            self.request.min_mod_revision,
-            self.request.max_mod_revision,
-        ) && within(
-            kv.create_revision,
-            self.request.min_create_revision,
-            self.request.max_create_revision,
-        )
-    }
-
-    /// As in etcd, a sort target without an order sorts ascending, but only the keys within the
-    /// limit.
-    fn sort(&self, kvs: &mut [KeyValue]) {
-        let descending = match (self.order, self.target) {
-            (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => return,
-            (SortOrder::None | SortOrder::Ascend, _) => false,
-            (SortOrder::Descend, _) => true,
-        };
-        kvs.sort_by(|a, b| {
-            let order = self.compare(a, b);
-            if descending { order.reverse() } else { order }
-        });
-    }
-
-    fn compare(&self, a: &KeyValue, b: &KeyValue) -> Ordering {
-        match self.target {
-            SortTarget::Key => a.key.cmp(&b.key),
-            SortTarget::Version => a.version.cmp(&b.version),
-            SortTarget::Create => a.create_revision.cmp(&b.create_revision),
-            SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
-            SortTarget::Value => a.value.cmp(&b.value),
-        }
+fn compare(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {
+    match target {
+        SortTarget::Key => a.key.cmp(&b.key),
+        SortTarget::Version => a.version.cmp(&b.version),
+        SortTarget::Create => a.create_revision.cmp(&b.create_revision),
+        SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
+        SortTarget::Value => a.value.cmp(&b.value),
     }
 }
 
 fn as_i64(count: usize) -> i64 {
     i64::try_from(count).expect("fewer than 2^63 keys")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_page_in_key_order_reads_only_its_own_keys() {
-        let fetched = |order: SortOrder, target: SortTarget| {
-            fetched_max(&RangeRequest {
-                limit: 10,
-                sort_order: order.into(),
-                sort_target: target.into(),
-                ..RangeRequest::default()
-            })
-        };
-        assert_eq!(fetched(SortOrder::Ascend, SortTarget::Key), 11);
-        assert_eq!(fetched(SortOrder::Descend, SortTarget::Key), usize::MAX);
-        assert_eq!(fetched(SortOrder::Ascend, SortTarget::Mod), usize::MAX);
-    }
 }

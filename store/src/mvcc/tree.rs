@@ -1,18 +1,21 @@
-//! The ordered map from key to [`Entry`]: a B+ tree that counts the live keys of each subtree.
+//! The ordered map from key to [`Entry`]: a B+ tree with a [`Summary`] of each subtree.
 //!
-//! The counts make counting a range O(log n), where etcd walks it. A single writer modifies the
-//! tree in place. Slow work such as pruning and eviction proceeds leaf by leaf, so that the lock is
-//! never held for long. Nodes are merged only while pruning, because between compactions no key
-//! leaves the tree.
+//! The summaries let a [search](Tree::search) count a range or find its oldest key in O(log n),
+//! where etcd walks it. A single writer modifies the tree in place. Slow work such as pruning and
+//! eviction proceeds leaf by leaf, so that the lock is never held for long. Nodes are merged only
+//! while pruning, because between compactions no key leaves the tree.
 
-use std::ops::{Bound, ControlFlow};
+mod search;
+mod summary;
 
 use bytes::Bytes;
 
+pub use self::search::{Order, Searched, Visitor};
+pub use self::summary::Summary;
 use super::entry::{Entry, Version};
 use super::heads::Heads;
 
-const LEAF_ENTRIES_MAX: usize = 48;
+pub(super) const LEAF_ENTRIES_MAX: usize = 48;
 const INNER_CHILDREN_MAX: usize = 48;
 /// Capacity grows by this many entries; doubling would waste half of the index's memory.
 const LEAF_GROWTH: usize = 4;
@@ -41,18 +44,15 @@ struct Inner {
 
 #[derive(Debug)]
 struct Child {
-    live: usize,
+    summary: Summary,
     /// False only if no entry below has a cached record. In a large tree, few have.
     may_cache: bool,
     node: Box<Node>,
 }
 
-/// The order-statistic tree.
 #[derive(Debug)]
 pub struct Tree {
     root: Node,
-    /// The number of keys whose newest version is not a tombstone.
-    live: usize,
 }
 
 /// What a change replaced.
@@ -72,7 +72,6 @@ impl Default for Tree {
     fn default() -> Self {
         Self {
             root: Node::empty(),
-            live: 0,
         }
     }
 }
@@ -91,39 +90,13 @@ impl Tree {
     /// Records a newer version of `key`.
     pub fn record(&mut self, key: &[u8], version: Version, cached: Option<Bytes>) -> Previous {
         let Recorded { previous, split } = self.root.record(key, version, cached);
-        self.live = adjusted(self.live, &previous, &version);
 
         if let Some((separator, right)) = split {
             let left = std::mem::replace(&mut self.root, Node::empty());
-            let children = [left, right].map(|node| Child {
-                live: node.live(),
-                may_cache: true,
-                node: Box::new(node),
-            });
+            let children = [left, right].map(Child::new);
             self.root = Node::Inner(Inner::new(vec![separator], children.into()));
         }
         previous
-    }
-
-    /// The number of live keys from `start` to `end`.
-    pub fn count(&self, start: &[u8], end: Bound<&[u8]>) -> usize {
-        let below_end = match end {
-            Bound::Unbounded => self.live,
-            Bound::Excluded(end) => self.root.live_below(end, false),
-            Bound::Included(end) => self.root.live_below(end, true),
-        };
-        below_end.saturating_sub(self.root.live_below(start, false))
-    }
-
-    /// Visits the entries from `start` to `end` in key order, deleted ones included, until `visit`
-    /// breaks.
-    pub fn scan<'a>(
-        &'a self,
-        start: &[u8],
-        end: Bound<&[u8]>,
-        visit: &mut dyn FnMut(&'a Entry) -> ControlFlow<()>,
-    ) -> ControlFlow<()> {
-        self.root.scan(Some(start), end, visit)
     }
 
     /// Evicts the records of the next leaf from `from` on that may have some, and takes their size
@@ -156,10 +129,14 @@ impl Tree {
     }
 }
 
-/// A live count after one of its keys changed from `previous` to `version`.
-fn adjusted(live: usize, previous: &Previous, version: &Version) -> usize {
-    let was = usize::from(previous.version.is_some_and(|previous| previous.live));
-    live + usize::from(version.live) - was
+impl Child {
+    fn new(node: Node) -> Self {
+        Self {
+            summary: node.summary(),
+            may_cache: true,
+            node: Box::new(node),
+        }
+    }
 }
 
 impl Leaf {
@@ -253,25 +230,20 @@ impl Inner {
         let child = &mut self.children[index];
         child.may_cache |= cached.is_some();
         let Recorded { previous, split } = child.node.record(key, version, cached);
-        child.live = adjusted(child.live, &previous, &version);
+        let followed = match split {
+            Some(_) => None,
+            None => child.summary.after(previous.version.as_ref(), &version),
+        };
+        child.summary = followed.unwrap_or_else(|| child.node.summary());
 
         if let Some((separator, right)) = split {
-            let live = right.live();
-            child.live -= live;
             let separators = &mut self.separators;
             separators.insert(index, separator);
             self.heads
                 .insert(index, separators.len(), LEAF_GROWTH, |index| {
                     &separators[index]
                 });
-            self.children.insert(
-                index + 1,
-                Child {
-                    live,
-                    may_cache: true,
-                    node: Box::new(right),
-                },
-            );
+            self.children.insert(index + 1, Child::new(right));
         }
 
         Recorded {
@@ -337,7 +309,7 @@ impl Inner {
         let separator = self.separators.remove(index);
         self.heads.remove(index);
         let left = &mut self.children[index];
-        left.live += right.live;
+        left.summary = left.summary.merged(right.summary);
         left.may_cache |= right.may_cache;
         match (&mut *left.node, *right.node) {
             (Node::Leaf(left), Node::Leaf(mut right)) => {
@@ -367,10 +339,19 @@ impl Node {
         Self::Leaf(Leaf::default())
     }
 
-    fn live(&self) -> usize {
+    fn summary(&self) -> Summary {
         match self {
-            Self::Leaf(leaf) => leaf.entries.iter().filter(|entry| entry.is_live()).count(),
-            Self::Inner(inner) => inner.children.iter().map(|child| child.live).sum(),
+            Self::Leaf(leaf) => {
+                let keys = leaf
+                    .entries
+                    .iter()
+                    .map(|entry| Summary::of(&entry.newest()));
+                keys.fold(Summary::EMPTY, Summary::merged)
+            }
+            Self::Inner(inner) => {
+                let children = inner.children.iter().map(|child| child.summary);
+                children.fold(Summary::EMPTY, Summary::merged)
+            }
         }
     }
 
@@ -386,60 +367,6 @@ impl Node {
             Self::Leaf(leaf) => leaf.record(key, version, cached),
             Self::Inner(inner) => inner.record(key, version, cached),
         }
-    }
-
-    /// The number of live keys below `key`, or up to and including it.
-    fn live_below(&self, key: &[u8], inclusive: bool) -> usize {
-        match self {
-            Self::Leaf(leaf) => {
-                let end = match leaf.search(key) {
-                    Ok(index) => index + usize::from(inclusive),
-                    Err(index) => index,
-                };
-                leaf.entries[..end]
-                    .iter()
-                    .filter(|entry| entry.is_live())
-                    .count()
-            }
-            Self::Inner(inner) => {
-                let index = inner.child_of(key);
-                let left: usize = inner.children[..index].iter().map(|child| child.live).sum();
-                left + inner.children[index].node.live_below(key, inclusive)
-            }
-        }
-    }
-
-    fn scan<'a>(
-        &'a self,
-        start: Option<&[u8]>,
-        end: Bound<&[u8]>,
-        visit: &mut dyn FnMut(&'a Entry) -> ControlFlow<()>,
-    ) -> ControlFlow<()> {
-        match self {
-            Self::Leaf(leaf) => {
-                let first = start.map_or(0, |start| leaf.lower_bound(start));
-                for entry in &leaf.entries[first..] {
-                    let inside = match end {
-                        Bound::Unbounded => true,
-                        Bound::Excluded(end) => *entry.key < *end,
-                        Bound::Included(end) => *entry.key <= *end,
-                    };
-                    if !inside {
-                        return ControlFlow::Break(());
-                    }
-                    visit(entry)?;
-                }
-            }
-            Self::Inner(inner) => {
-                let first = start.map_or(0, |start| inner.child_of(start));
-                for (index, child) in inner.children.iter().enumerate().skip(first) {
-                    // Later children lie wholly behind `start`, and need no search.
-                    let start = if index == first { start } else { None };
-                    child.node.scan(start, end, visit)?;
-                }
-            }
-        }
-        ControlFlow::Continue(())
     }
 
     fn evict_leaf(&mut self, from: &[u8], cached_bytes: &mut usize) -> Option<Box<[u8]>> {
@@ -502,6 +429,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::ops::{Bound, ControlFlow};
 
     use proptest::prelude::*;
 
@@ -521,11 +449,34 @@ mod tests {
 
     fn keys(tree: &Tree) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
-        let _ = tree.scan(b"", Bound::Unbounded, &mut |entry| {
+        tree.scan((b"", Bound::Unbounded), &mut |entry| {
             keys.push(entry.key.to_vec());
             ControlFlow::Continue(())
         });
         keys
+    }
+
+    /// Counts live keys, by their summaries where it can.
+    struct Live(usize);
+
+    impl Visitor for Live {
+        fn enters(&mut self, summary: &Summary, is_inside: bool) -> bool {
+            self.0 += if is_inside { summary.live } else { 0 };
+            !is_inside
+        }
+
+        fn visit(&mut self, entry: &Entry) -> ControlFlow<()> {
+            self.0 += usize::from(entry.is_live());
+            ControlFlow::Continue(())
+        }
+    }
+
+    impl Tree {
+        fn count(&self, start: &[u8], end: Bound<&[u8]>) -> usize {
+            let mut live = Live(0);
+            self.search((start, end), Order::Ascending, usize::MAX, &mut live);
+            live.0
+        }
     }
 
     /// Removes all keys that are not live, leaf by leaf.

@@ -21,10 +21,10 @@ use crate::lease::table::LeaseChange;
 use crate::limits;
 use crate::maintenance::usage::{Prefix, PrefixSums};
 use crate::metrics::Counts;
-use crate::mvcc::compare;
 use crate::mvcc::index::At;
 use crate::mvcc::interval::Interval;
 use crate::mvcc::range::{self, Gone};
+use crate::mvcc::{compare, count};
 use crate::watch::WatchHub;
 use crate::watch::hub::Hub;
 
@@ -182,12 +182,9 @@ impl Reader {
 
     /// The number of keys.
     pub fn keys(&self) -> usize {
-        let index = self.core.index.read();
         let everything = Interval::of(&Bytes::from_static(&[0]), &Bytes::from_static(&[0]));
-        let published = index.count(&everything, At::Revision(index.revision()));
-        published
-            .or_else(|| index.count(&everything, At::Newest))
-            .unwrap_or(0)
+        // Unpublished changes count too: leaving out a large one would take a walk.
+        count::count(&self.core.index, &everything, At::Newest)
     }
 
     fn count_ranges(&self, ranges: u64) {

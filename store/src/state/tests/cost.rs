@@ -1,7 +1,7 @@
 //! Which requests are too heavy for the store's thread.
 
 use kontiki_api::etcdserverpb as pb;
-use pb::range_request::SortOrder;
+use pb::range_request::{SortOrder, SortTarget};
 
 use crate::auth::Caller;
 use crate::command::Command;
@@ -24,7 +24,7 @@ fn filled() -> Harness {
 
 #[test]
 fn a_read_is_heavy_by_what_it_visits_and_not_by_what_it_returns() {
-    let mut store = filled();
+    let store = filled();
     let (reader, page) = (
         store.reader(),
         pb::RangeRequest {
@@ -52,10 +52,11 @@ fn a_read_is_heavy_by_what_it_visits_and_not_by_what_it_returns() {
         range("v", ""),
         pb::RangeRequest {
             sort_order: SortOrder::Descend.into(),
+            sort_target: SortTarget::Mod.into(),
             ..page.clone()
         },
         pb::RangeRequest {
-            min_mod_revision: 5,
+            max_mod_revision: 5,
             ..page.clone()
         },
         pb::RangeRequest {
@@ -70,9 +71,6 @@ fn a_read_is_heavy_by_what_it_visits_and_not_by_what_it_returns() {
         reader.is_heavy_txn(&txn(vec![range_op(page.clone()); 128])),
         "pages add up"
     );
-
-    store.delete("k", "l");
-    assert!(reader.is_heavy_range(&page), "tombstones are visited too");
 }
 
 #[test]
