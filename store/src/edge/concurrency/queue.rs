@@ -47,28 +47,22 @@ pub(in crate::edge) async fn acquire(
     let prefix = prefix_of(name);
     let key = Bytes::from([&prefix[..], format!("{lease:x}").as_bytes()].concat());
 
-    let create = put(&key, value.clone().unwrap_or_default(), lease);
-    let repeat = value.map_or_else(|| touch(&key), |value| put(&key, value, lease));
-    let and_read = |write| {
-        let reads = [get(&key), by_creation(&prefix)].map(Request::RequestRange);
-        [write].into_iter().chain(reads).collect()
-    };
-    let claimed = session
-        .txn(if_created_at(&key, 0, and_read(create), and_read(repeat)))
-        .await?;
+    let claimed = session.txn(joining(&prefix, &key, lease, value)).await?;
 
-    let own = first_of_range(&claimed, 1).expect("a transaction reads its own writes");
+    let own = keys_of_range(&claimed, 1).first();
+    let own = own.expect("a transaction reads its own writes");
     let claim = Claim {
         key,
         create_revision: own.create_revision,
         mod_revision: own.mod_revision,
     };
-    let is_head = first_of_range(&claimed, 2).is_some_and(|head| head.key == claim.key);
 
     let mut won = claimed.header;
-    if !is_head {
+    if let Some(ahead) = key_ahead(&claimed, &claim.key) {
+        // A repeated call has found the head instead.
+        let predecessor = claimed.succeeded.then_some(ahead);
         let withdrawal = Withdrawal::new(session, &claim);
-        await_predecessors(session, &prefix, claim.create_revision).await?;
+        await_predecessors(session, &prefix, claim.create_revision, predecessor).await?;
         won = confirm(session, &claim).await?;
         if won.is_none() {
             return Ok(None);
@@ -84,28 +78,63 @@ pub(in crate::edge) async fn acquire(
     }))
 }
 
+/// Writes the key, and reads it and the keys that tell whether it must wait.
+fn joining(prefix: &Bytes, key: &Bytes, lease: i64, value: Option<Bytes>) -> pb::TxnRequest {
+    let create = put(key, value.clone().unwrap_or_default(), lease);
+    let repeat = value.map_or_else(|| touch(key), |value| put(key, value, lease));
+    let and_read = |write, others| {
+        let reads = [get(key), others].map(Request::RequestRange);
+        [write].into_iter().chain(reads).collect()
+    };
+
+    // A new key is the last of its queue, where the index finds the one before it without a walk.
+    let last_two = pb::RangeRequest {
+        limit: 2,
+        sort_order: SortOrder::Descend.into(),
+        ..by_creation(prefix)
+    };
+    let head = by_creation(prefix);
+    if_created_at(key, 0, and_read(create, last_two), and_read(repeat, head))
+}
+
+/// Another key that [`joining`] has found, unless `own` is the head of the queue.
+fn key_ahead<'a>(joined: &'a pb::TxnResponse, own: &Bytes) -> Option<&'a Bytes> {
+    let mut keys = keys_of_range(joined, 2).iter().map(|kv| &kv.key);
+    keys.find(|key| *key != own)
+}
+
 /// Waits until no key under `prefix` remains that was created before `revision`.
 async fn await_predecessors(
     session: &Session,
     prefix: &Bytes,
     revision: i64,
+    predecessor: Option<&Bytes>,
 ) -> Result<(), Status> {
-    loop {
-        // Each waiter watches only the one before it, so that a release wakes one and not all.
-        let last = pb::RangeRequest {
-            max_create_revision: revision - 1,
-            sort_order: SortOrder::Descend.into(),
-            ..by_creation(prefix)
-        };
-        let found = session.range(last).await?;
-        let Some(before) = found.kvs.into_iter().next() else {
-            return Ok(());
-        };
+    // Each waiter watches only the one before it, so that a release wakes one and not all.
+    let last_of = |keys| pb::RangeRequest {
+        max_create_revision: revision - 1,
+        sort_order: SortOrder::Descend.into(),
+        ..keys
+    };
 
-        let revision = found.header.map_or(0, |header| header.revision);
-        let mut events = session.watch(before.key, Bytes::new(), revision + 1);
-        while events.next().await?.r#type() != EventType::Delete {}
+    if let Some(key) = predecessor {
+        await_deletion(session, last_of(get(key))).await?;
     }
+    while await_deletion(session, last_of(by_creation(prefix))).await? {}
+    Ok(())
+}
+
+/// Waits until the first key that `request` finds is deleted; false if it finds none.
+async fn await_deletion(session: &Session, request: pb::RangeRequest) -> Result<bool, Status> {
+    let found = session.range(request).await?;
+    let Some(first) = found.kvs.into_iter().next() else {
+        return Ok(false);
+    };
+
+    let revision = found.header.map_or(0, |header| header.revision);
+    let mut events = session.watch(first.key, Bytes::new(), revision + 1);
+    while events.next().await?.r#type() != EventType::Delete {}
+    Ok(true)
 }
 
 /// Checks that the key is still there, and that no other call can withdraw it. Returns the header
@@ -151,11 +180,11 @@ fn touch(key: &Bytes) -> Request {
     })
 }
 
-/// The first key that the `n`th operation has returned, if that is a range.
-fn first_of_range(answer: &pb::TxnResponse, n: usize) -> Option<&KeyValue> {
-    match answer.responses.get(n)?.response.as_ref()? {
-        pb::response_op::Response::ResponseRange(range) => range.kvs.first(),
-        _ => None,
+/// The keys that the `n`th operation has returned, if that is a range.
+fn keys_of_range(answer: &pb::TxnResponse, n: usize) -> &[KeyValue] {
+    match answer.responses.get(n).and_then(|op| op.response.as_ref()) {
+        Some(pb::response_op::Response::ResponseRange(range)) => &range.kvs,
+        _ => &[],
     }
 }
 
@@ -198,5 +227,35 @@ impl Drop for Withdrawal {
                 tracing::debug!(%error, "cannot delete the key of a cancelled waiter; it expires with its lease");
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::steps;
+    use crate::state::testing::Harness;
+
+    #[test]
+    fn a_new_waiter_learns_its_predecessor_without_a_walk() {
+        const WAITERS: usize = 3000;
+        let mut store = Harness::new();
+        let prefix = Bytes::from("lock/");
+
+        let mut last = None;
+        for place in 0..WAITERS {
+            // Leases arrive in no particular order.
+            let key = Bytes::from(format!("lock/{:x}", place * 7919 % WAITERS));
+            let steps = steps::of(|| {
+                let joined = store.txn(joining(&prefix, &key, 0, None)).unwrap();
+                assert_eq!(key_ahead(&joined, &key), last.as_ref());
+            });
+            assert!(steps <= 500, "{steps} steps for waiter {place}");
+            last = Some(key);
+        }
+
+        let head = Bytes::from("lock/0");
+        let repeated = store.txn(joining(&prefix, &head, 0, None)).unwrap();
+        assert_eq!(key_ahead(&repeated, &head), None);
     }
 }
