@@ -1,6 +1,7 @@
 //! Validates requests without looking at the state, before they are proposed, so that the log holds
 //! only valid commands.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -108,40 +109,53 @@ fn txn_shape(request: &pb::TxnRequest, max_ops: usize) -> Result<(), StoreError>
 /// The keys that may be put and the intervals that may be deleted.
 #[derive(Default)]
 struct Changes {
-    puts: std::collections::BTreeSet<Bytes>,
-    deletes: Vec<Interval>,
+    puts: BTreeSet<Bytes>,
+    /// By their starts. None covers another, so their ends are in order too.
+    deletes: BTreeMap<Bytes, Interval>,
 }
 
 impl Changes {
-    /// Whether a put of one overlaps a put or delete of the other.
+    /// Whether a put of one overlaps a put or delete of the other. Only `other` is iterated.
     fn conflicts(&self, other: &Changes) -> bool {
-        let puts_meet = {
-            let (few, many) = if self.puts.len() <= other.puts.len() {
-                (self, other)
-            } else {
-                (other, self)
-            };
-            few.puts.iter().any(|key| many.puts.contains(key))
+        let is_changed = |key: &Bytes| {
+            self.puts.contains(key) || self.delete_up_to(key).is_some_and(|it| it.contains(key))
         };
-        puts_meet
-            || deletes_put(&self.deletes, &other.puts)
-            || deletes_put(&other.deletes, &self.puts)
+        let has_put = |interval: &Interval| {
+            let mut later = self.puts.range::<Bytes, _>(interval.start()..);
+            later.next().is_some_and(|key| interval.contains(key))
+        };
+        other.puts.iter().any(is_changed) || other.deletes.values().any(has_put)
     }
 
     fn absorb(&mut self, other: Changes) {
         self.puts.extend(other.puts);
-        self.deletes.extend(other.deletes);
+        for interval in other.deletes.into_values() {
+            self.delete(interval);
+        }
     }
-}
 
-fn deletes_put(deletes: &[Interval], puts: &std::collections::BTreeSet<Bytes>) -> bool {
-    deletes.iter().any(|interval| match interval.bounds() {
-        Some((start, end)) => puts
-            .range::<[u8], _>((Bound::Included(start), end))
-            .next()
-            .is_some(),
-        None => false,
-    })
+    fn delete(&mut self, interval: Interval) {
+        let start = interval.start().clone();
+        let before = self.delete_up_to(&start);
+        if interval.is_empty() || before.is_some_and(|before| before.covers(&interval)) {
+            return;
+        }
+
+        while let Some((next, covered)) = self.deletes.range::<Bytes, _>(&start..).next()
+            && interval.covers(covered)
+        {
+            let next = next.clone();
+            self.deletes.remove(&next);
+        }
+        self.deletes.insert(start, interval);
+    }
+
+    /// Of the deletes that start at `key` or before it, the one that reaches furthest.
+    fn delete_up_to(&self, key: &[u8]) -> Option<&Interval> {
+        let up_to = (Bound::Unbounded, Bound::Included(key));
+        let (_, last) = self.deletes.range::<[u8], _>(up_to).next_back()?;
+        Some(last)
+    }
 }
 
 /// Collects the changes of a branch; fails with `DuplicateKey` if some path through it changes a
@@ -156,7 +170,7 @@ fn duplicates(ops: &[pb::RequestOp]) -> Result<Changes, StoreError> {
                 own.puts.insert(body.key.clone());
             }
             Some(Request::RequestDeleteRange(body)) => {
-                own.deletes.push(Interval::of(&body.key, &body.range_end))
+                own.delete(Interval::of(&body.key, &body.range_end));
             }
             Some(Request::RequestTxn(body)) => {
                 own = duplicates(&body.success)?;

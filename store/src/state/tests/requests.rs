@@ -1,6 +1,8 @@
 use kontiki_api::etcdserverpb as pb;
+use proptest::prelude::*;
 
 use crate::error::StoreError;
+use crate::mvcc::steps;
 use crate::state::check;
 use crate::state::testing::{delete_op, put, put_op, range, range_op, txn, txn_op};
 
@@ -167,4 +169,35 @@ fn only_top_level_ranges_make_a_txn_read_only() {
         range_op(serializable),
         range_op(range("a", ""))
     ])));
+}
+
+#[test]
+fn checking_a_transaction_takes_linear_work() {
+    const EACH: usize = 2000;
+    let deletes = (0..EACH).map(|n| delete_op(&format!("{n:04}a"), &format!("{n:04}b")));
+    let puts = (0..EACH).map(|n| put_op(&format!("{n:04}b"), ""));
+    let request = txn(deletes.chain(puts).collect());
+
+    let steps = steps::of(|| assert_eq!(check::txn(&request, usize::MAX), Ok(())));
+    assert!(steps <= 10 * EACH, "{steps} steps");
+}
+
+proptest! {
+    #[test]
+    fn a_put_conflicts_with_exactly_the_deletions_that_contain_it(
+        deletions in prop::collection::vec(("[a-h]", "[a-h\\x00]?"), 0..6),
+        key in "[a-h]a?",
+        place in 0..6_usize,
+    ) {
+        let is_deleted = deletions.iter().any(|(start, end)| match end.as_str() {
+            "" => key == *start,
+            "\0" => key >= *start,
+            _ => key >= *start && key < *end,
+        });
+
+        let mut ops: Vec<_> = deletions.iter().map(|(start, end)| delete_op(start, end)).collect();
+        ops.insert(place.min(ops.len()), put_op(&key, ""));
+        let refusal = check::txn(&txn(ops), MAX_OPS).err();
+        prop_assert_eq!(refusal, is_deleted.then_some(StoreError::DuplicateKey));
+    }
 }
