@@ -20,6 +20,7 @@ use super::ring::{Block, Ring};
 use super::source::Source;
 use crate::limits;
 use crate::mvcc::interval::Interval;
+use crate::mvcc::steps;
 
 pub(crate) struct Hub {
     pub(crate) source: Arc<dyn Source>,
@@ -71,6 +72,8 @@ pub(crate) struct Slot {
 pub(crate) struct Signal {
     pub(crate) queue: Mutex<VecDeque<i64>>,
     pub(crate) notify: Notify,
+    /// How many of them are catching up. Only the stream itself uses it.
+    pub(crate) replaying: AtomicUsize,
 }
 
 /// A watcher's membership in a group.
@@ -108,6 +111,7 @@ impl Slot {
 
     /// [`Slot::enqueue`] without waking the stream; the caller must notify the signals in `wakes`.
     fn enqueue_quietly(&self, wakes: &mut Vec<Arc<Signal>>) {
+        steps::note();
         if !self.queued.swap(true, Ordering::SeqCst) {
             let mut queue = self.signal.queue.lock();
             queue.push_back(self.watch_id);
@@ -165,9 +169,9 @@ impl Hub {
     /// `expose` makes the same revisions readable. It runs under the hub's lock, so that no thread
     /// sees a revision in a read and then an older one in a watch, or the reverse.
     pub(crate) fn publish<T>(&self, blocks: Vec<Block>, expose: impl FnOnce() -> T) -> T {
-        if blocks.is_empty() {
+        let Some(first) = blocks.first().map(|block| block.revision) else {
             return expose();
-        }
+        };
 
         let mut wakes = Vec::new();
         let mut inner = self.inner.lock();
@@ -177,7 +181,12 @@ impl Hub {
         for block in blocks {
             for id in inner.matching(&block) {
                 let group = inner.groups.get_mut(&id).expect("a matched group exists");
-                group.note(block.revision, &mut wakes);
+                // Once is enough: no watcher can read any of these blocks before it can read all.
+                if group.matched.back().is_none_or(|last| *last < first) {
+                    let slots = group.watchers.values();
+                    slots.for_each(|slot| slot.enqueue_quietly(&mut wakes));
+                }
+                group.note(block.revision);
             }
             inner.ring.push(block);
         }
@@ -347,19 +356,18 @@ impl Inner {
             return groups;
         }
 
-        // Iterate over the groups or the changes, whichever are fewer.
-        if block.is_large() && self.groups.len() < block.changes.len() {
-            return self
-                .groups
-                .iter()
-                .filter(|(_, group)| block.touches(&group.interval))
-                .map(|(id, _)| *id)
-                .collect();
-        }
+        let mut ranges_found = 0;
+        for (lookups, change) in block.changes.iter().enumerate() {
+            // With many changes, or many ranges around each, asking each group is cheaper.
+            if lookups + ranges_found > self.groups.len() {
+                let all = self.groups.iter();
+                let touched = all.filter(|(_, group)| block.touches(&group.interval));
+                return touched.map(|(id, _)| *id).collect();
+            }
 
-        for change in &block.changes {
             groups.extend(self.by_key.get(change.key()));
             self.by_range.containing(change.key(), &mut |id| {
+                ranges_found += 1;
                 groups.insert(*id);
             });
         }
@@ -428,7 +436,7 @@ impl Group {
         }
     }
 
-    fn note(&mut self, revision: i64, wakes: &mut Vec<Arc<Signal>>) {
+    fn note(&mut self, revision: i64) {
         self.matched.push_back(revision);
         if self.matched.len() > limits::WATCH_GROUP_REVISIONS {
             let forgotten = self
@@ -437,9 +445,5 @@ impl Group {
                 .expect("the queue exceeds its limit");
             self.complete_from = forgotten + 1;
         }
-
-        self.watchers
-            .values()
-            .for_each(|slot| slot.enqueue_quietly(wakes));
     }
 }

@@ -1,7 +1,7 @@
 //! The ring of recent revisions: written by apply, read by all watchers.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kontiki_api::mvccpb::event::EventType;
 use kontiki_api::mvccpb::{Event, KeyValue};
@@ -10,6 +10,9 @@ use crate::io::offload::discard;
 use crate::limits::{INLINE_BATCH_KEYS, WATCH_RING_REVISIONS};
 use crate::mvcc::interval::Interval;
 use crate::mvcc::record::Kind;
+
+/// Changes of a revision that each watcher scans. It finds its own among more by a binary search.
+const SCANNED_CHANGES_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
@@ -44,7 +47,7 @@ impl Change {
         self.event.kv.as_ref().expect("every event has its key")
     }
 
-    fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         event_bytes(&self.event)
     }
 }
@@ -60,13 +63,13 @@ pub fn event_bytes(event: &Event) -> usize {
 }
 
 /// The changes of one revision, in order.
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 pub struct Block {
     pub revision: i64,
     pub changes: Vec<Change>,
     bytes: usize,
-    /// In a large block, the positions of the changes in the order of their keys.
-    by_key: Vec<usize>,
+    /// The positions of the changes, by their type and then their key. Sorted on first use.
+    by_key: OnceLock<Vec<usize>>,
 }
 
 impl Block {
@@ -75,41 +78,74 @@ impl Block {
         changes.shrink_to_fit();
 
         let bytes = 64 + changes.iter().map(Change::bytes).sum::<usize>();
-        let mut by_key = Vec::new();
-        if changes.len() > INLINE_BATCH_KEYS {
-            by_key.extend(0..changes.len());
-            by_key.sort_unstable_by_key(|position| changes[*position].key());
-        }
-
-        Self {
+        let block = Self {
             revision,
             changes,
             bytes,
-            by_key,
+            by_key: OnceLock::new(),
+        };
+        // A large block is built off the store's thread, but may be first used on it.
+        if block.is_large() {
+            block.by_key();
         }
+        block
     }
 
     /// Whether visiting all changes would hold up the store's thread.
-    pub(crate) fn is_large(&self) -> bool {
-        !self.by_key.is_empty()
+    fn is_large(&self) -> bool {
+        self.changes.len() > INLINE_BATCH_KEYS
     }
 
     /// Whether a key in `interval` has changed.
     pub(crate) fn touches(&self, interval: &Interval) -> bool {
-        if !self.is_large() {
-            return self
-                .changes
-                .iter()
-                .any(|change| interval.contains(change.key()));
-        }
+        let both = &[EventType::Put, EventType::Delete];
+        self.positions(interval, both).next().is_some()
+    }
 
-        let key = |position: &usize| self.changes[*position].key();
-        let first = self
-            .by_key
-            .partition_point(|position| key(position) < &interval.start()[..]);
-        self.by_key
-            .get(first)
-            .is_some_and(|position| interval.contains(key(position)))
+    /// The positions of the changes of these types in `interval`, in no particular order.
+    pub(crate) fn positions(
+        &self,
+        interval: &Interval,
+        types: &[EventType],
+    ) -> impl Iterator<Item = usize> {
+        // A block is either scanned or searched, so one of the two parts is empty.
+        let (scanned, searched) = match self.changes.len() {
+            count @ ..=SCANNED_CHANGES_MAX => (0..count, &[][..]),
+            _ => (0..0, types),
+        };
+
+        let scanned = scanned.filter(move |position| {
+            let (r#type, key) = self.sort_key(*position);
+            types.contains(&r#type) && interval.contains(key)
+        });
+        let searched = searched.iter();
+        scanned
+            .chain(searched.flat_map(move |r#type| self.search(interval, *r#type).iter().copied()))
+    }
+
+    fn search(&self, interval: &Interval, r#type: EventType) -> &[usize] {
+        let sorted = self.by_key();
+        let first = (r#type, &interval.start()[..]);
+        let rest = &sorted[sorted.partition_point(|position| self.sort_key(*position) < first)..];
+
+        let matching = rest.partition_point(|position| {
+            let (other, key) = self.sort_key(*position);
+            other == r#type && interval.contains(key)
+        });
+        &rest[..matching]
+    }
+
+    fn by_key(&self) -> &[usize] {
+        self.by_key.get_or_init(|| {
+            let mut positions: Vec<usize> = (0..self.changes.len()).collect();
+            positions.sort_unstable_by_key(|position| self.sort_key(*position));
+            positions
+        })
+    }
+
+    fn sort_key(&self, position: usize) -> (EventType, &[u8]) {
+        let change = &self.changes[position];
+        (change.event.r#type(), change.key())
     }
 
     pub fn bytes(&self) -> usize {

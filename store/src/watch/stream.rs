@@ -4,7 +4,7 @@
 //! at a time. Only replies and a list of watchers with pending events are queued; the events
 //! themselves are fetched when the client is ready to receive them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -20,6 +20,7 @@ use super::outgoing::{Outgoing, SharedEvents};
 use super::watcher::{Filter, Replaying, Watcher};
 use super::{replay, response};
 use crate::io::clock::Stopwatch;
+use crate::io::offload::discard;
 use crate::io::time::Ticks;
 use crate::limits;
 use crate::metrics::Carries;
@@ -55,6 +56,8 @@ pub struct WatchStream {
     options: WatchStreamOptions,
     /// The watchers are boxed to keep the tree's nodes small, which speeds up lookups.
     watchers: BTreeMap<i64, Box<Watcher>>,
+    /// The start revision and id of each watcher that was created before that revision.
+    future_starts: BTreeSet<(i64, i64)>,
     /// The next id for a watcher without one.
     next_id: i64,
     signal: Arc<Signal>,
@@ -129,6 +132,7 @@ impl WatchHub {
             hub: self.hub.clone(),
             options,
             watchers: BTreeMap::new(),
+            future_starts: BTreeSet::new(),
             next_id: 0,
             signal: Arc::default(),
             batch: VecDeque::new(),
@@ -173,8 +177,7 @@ impl WatchStream {
 
     /// Cancels a watcher; unknown ids are ignored.
     pub fn cancel(&mut self, watch_id: i64) {
-        if let Some(watcher) = self.watchers.remove(&watch_id) {
-            self.hub.unregister(watcher.registration);
+        if self.remove(watch_id) {
             self.replies
                 .push_back(response::cancelled(self.hub.revision(), watch_id));
         }
@@ -190,11 +193,8 @@ impl WatchStream {
                 .push_back(response::progress(revision, response::NO_WATCH_ID));
         }
 
-        let synced = self
-            .watchers
-            .values()
-            .all(|watcher| !watcher.replaying.get() && watcher.start <= revision);
-        if synced && !self.watchers.is_empty() {
+        let is_replaying = self.signal.replaying.load(Ordering::Relaxed) > 0;
+        if !is_replaying && self.have_all_started(revision) {
             self.progress_requests += 1;
         }
     }
@@ -425,6 +425,10 @@ impl WatchStream {
         if start <= revision {
             slot.enqueue();
         }
+        if request.start_revision > revision {
+            self.future_starts
+                .insert((request.start_revision, watch_id));
+        }
         if request.progress_notify && self.ticks.is_none() {
             self.ticks = Some(Ticks::new(self.options.progress_interval));
         }
@@ -438,7 +442,7 @@ impl WatchStream {
             progress_notify: request.progress_notify,
             start: request.start_revision,
             next: start,
-            replaying: Replaying::new(start <= revision, &self.hub),
+            replaying: Replaying::new(start <= revision, &self.hub, self.signal.clone()),
             served_since_tick: false,
         };
         self.watchers.insert(watch_id, Box::new(watcher));
@@ -460,12 +464,25 @@ impl WatchStream {
     }
 
     fn end_compacted(&mut self, watch_id: i64, floor: i64) -> pb::WatchResponse {
-        let watcher = self
-            .watchers
-            .remove(&watch_id)
-            .expect("the watcher is being served");
-        self.hub.unregister(watcher.registration);
+        let existed = self.remove(watch_id);
+        assert!(existed, "the watcher is being served");
         response::compacted(watch_id, floor)
+    }
+
+    /// Returns false if there is no such watcher.
+    fn remove(&mut self, watch_id: i64) -> bool {
+        let Some(watcher) = self.watchers.remove(&watch_id) else {
+            return false;
+        };
+        self.future_starts.remove(&(watcher.start, watch_id));
+        self.hub.unregister(watcher.registration);
+        true
+    }
+
+    /// Whether there are watchers, and none starts after `revision`.
+    fn have_all_started(&self, revision: i64) -> bool {
+        let latest = self.future_starts.last();
+        !self.watchers.is_empty() && latest.is_none_or(|(start, _)| *start <= revision)
     }
 
     /// The response to a progress request, once every watcher has been served up to its revision.
@@ -476,12 +493,7 @@ impl WatchStream {
             return None;
         }
 
-        if self.watchers.is_empty()
-            || self
-                .watchers
-                .values()
-                .any(|watcher| watcher.start > revision)
-        {
+        if !self.have_all_started(revision) {
             self.progress_requests = 0;
             return None;
         }
@@ -547,7 +559,11 @@ fn serve(
             Served::Heavy
         }
         // A replay reads the disk.
-        Lookup::Behind { .. } if budget.is_some() => Served::Heavy,
+        Lookup::Behind { .. } if budget.is_some() => {
+            // Already now, so that the slices which others read are kept until its turn.
+            watcher.replaying.set(true);
+            Served::Heavy
+        }
         Lookup::Synced(newest) => {
             watcher.next = watcher.next.max(newest + 1);
             watcher.replaying.set(false);
@@ -622,6 +638,24 @@ fn share(watcher: &mut Watcher, shared: &SharedEvents) -> Served {
 impl Drop for WatchStream {
     fn drop(&mut self) {
         self.hub.source.metrics().watch.streams.dec();
+        let leaving = Leaving {
+            hub: self.hub.clone(),
+            watchers: mem::take(&mut self.watchers),
+        };
+        if leaving.watchers.len() > limits::INLINE_BATCH_KEYS {
+            discard(leaving);
+        }
+    }
+}
+
+/// The watchers of a closed stream, which leave the hub when this is dropped.
+struct Leaving {
+    hub: Arc<Hub>,
+    watchers: BTreeMap<i64, Box<Watcher>>,
+}
+
+impl Drop for Leaving {
+    fn drop(&mut self) {
         for watcher in self.watchers.values() {
             self.hub.unregister(watcher.registration);
         }

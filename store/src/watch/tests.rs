@@ -13,6 +13,7 @@ use crate::state::StateOptions;
 use crate::state::testing::{Harness, delete_op, options, put_op, txn, uncached};
 
 mod compaction;
+mod growth;
 mod histories;
 mod progress;
 
@@ -498,7 +499,7 @@ async fn a_large_revision_wakes_only_its_watchers_and_is_too_heavy_for_a_budget(
         store.reader().watch().stream(),
         store.reader().watch().stream(),
     );
-    created(&mut inside, create("k00007", "")).await;
+    created(&mut inside, create("k", "l")).await;
     created(&mut between, create("k00007a", "k00008")).await;
     store.txn(txn(keys.collect())).unwrap();
     let budget = Some(crate::mvcc::cost::Budget::BATCH);
@@ -513,7 +514,7 @@ async fn a_large_revision_wakes_only_its_watchers_and_is_too_heavy_for_a_budget(
             .iter()
             .map(|response| response.events.len())
             .collect::<Vec<_>>(),
-        [1]
+        [crate::limits::INLINE_BATCH_KEYS + 1]
     );
 }
 

@@ -1,19 +1,22 @@
 //! A single watcher: its options and its position.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::mvccpb::Event;
 use kontiki_api::mvccpb::event::EventType;
 use pb::watch_create_request::FilterType;
 use prometheus::IntGauge;
+use smallvec::SmallVec;
 
-use super::hub::{Hub, Registration, Slot};
+use super::hub::{Hub, Registration, Signal, Slot};
 use super::replay::{self, ReplayCache};
 use super::ring::{Block, Change};
 use super::source::Source;
 use crate::mvcc::cost::{Budget, Heavy};
 use crate::mvcc::interval::Interval;
+use crate::mvcc::steps;
 
 pub(crate) struct Watcher {
     pub(crate) registration: Registration,
@@ -37,21 +40,24 @@ pub(crate) struct Replaying {
     replaying: bool,
     slow: IntGauge,
     replay_cache: Arc<ReplayCache>,
+    signal: Arc<Signal>,
 }
 
 impl Replaying {
-    pub(crate) fn new(replaying: bool, hub: &Hub) -> Self {
+    pub(crate) fn new(replaying: bool, hub: &Hub, signal: Arc<Signal>) -> Self {
         let slow = hub.source.metrics().watch.slow_watchers.clone();
         let mut this = Self {
             replaying: false,
             slow,
             replay_cache: hub.replay_cache.clone(),
+            signal,
         };
         this.set(replaying);
         this
     }
 
     pub(crate) fn get(&self) -> bool {
+        steps::note();
         self.replaying
     }
 
@@ -59,10 +65,12 @@ impl Replaying {
         match (std::mem::replace(&mut self.replaying, replaying), replaying) {
             (false, true) => {
                 self.slow.inc();
+                self.signal.replaying.fetch_add(1, Ordering::Relaxed);
                 self.replay_cache.begin();
             }
             (true, false) => {
                 self.slow.dec();
+                self.signal.replaying.fetch_sub(1, Ordering::Relaxed);
                 self.replay_cache.end();
             }
             (true, true) | (false, false) => {}
@@ -94,10 +102,12 @@ impl Filter {
         }
     }
 
-    fn wants(&self, event: &Event) -> bool {
-        match event.r#type() {
-            EventType::Put => self.puts,
-            EventType::Delete => self.deletes,
+    fn types(&self) -> &'static [EventType] {
+        match (self.puts, self.deletes) {
+            (true, true) => &[EventType::Put, EventType::Delete],
+            (true, false) => &[EventType::Put],
+            (false, true) => &[EventType::Delete],
+            (false, false) => &[],
         }
     }
 }
@@ -110,23 +120,30 @@ impl Watcher {
 
     /// Charges [`Watcher::events`].
     pub(crate) fn charge(&self, blocks: &[Arc<Block>], mut budget: Budget) -> Result<(), Heavy> {
-        blocks.iter().try_for_each(|block| {
-            budget.spend(block.changes.len(), block.bytes())?;
-            let reads_disk =
-                self.filter.prev_kv && block.changes.iter().any(|change| change.previous_on_disk);
-            if reads_disk { Err(Heavy) } else { Ok(()) }
-        })
+        for block in blocks {
+            for position in block.positions(&self.interval, self.filter.types()) {
+                let change = &block.changes[position];
+                budget.spend(1, change.bytes())?;
+                if self.filter.prev_kv && change.previous_on_disk {
+                    return Err(Heavy);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The watcher's events in these blocks, in order.
     pub(crate) fn events(&self, source: &dyn Source, blocks: &[Arc<Block>]) -> Vec<Event> {
-        let changes = blocks.iter().flat_map(|block| block.changes.iter());
-        changes
-            .filter(|change| {
-                self.interval.contains(change.key()) && self.filter.wants(&change.event)
-            })
-            .map(|change| self.event(source, change))
-            .collect()
+        let mut events = Vec::new();
+        for block in blocks {
+            let positions = block.positions(&self.interval, self.filter.types());
+            let mut positions: SmallVec<usize, 4> = positions.collect();
+            positions.sort_unstable();
+
+            let changes = positions.iter().map(|position| &block.changes[*position]);
+            events.extend(changes.map(|change| self.event(source, change)));
+        }
+        events
     }
 
     fn event(&self, source: &dyn Source, change: &Change) -> Event {
