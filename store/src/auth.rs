@@ -7,11 +7,13 @@
 //! verifies JSON web tokens.
 
 pub mod caller;
+mod cost;
 pub(crate) mod der;
 pub mod grants;
 pub mod jwt;
 pub mod options;
 pub mod permit;
+mod shared_map;
 pub mod state;
 #[cfg(test)]
 mod tests;

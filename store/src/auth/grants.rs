@@ -1,10 +1,12 @@
-//! The key ranges that a user may read and write.
+//! The key ranges that a role may read and write.
 //!
-//! The grants of all roles of a user are merged into sorted, disjoint ranges, so that one binary
-//! search decides whether a requested range is covered. They are rebuilt when a role or the user
-//! changes.
+//! The permissions of a role are merged into sorted, disjoint ranges, so that one binary search
+//! finds the range around a key. A user's roles are combined only during a check. Merged for each
+//! user, a shared role would be copied for all its users, at every change.
 
 use bytes::Bytes;
+
+use crate::mvcc::steps;
 
 /// The keys from `start` up to but excluding `end`; unbounded if there is no end.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,6 +19,7 @@ impl Span {
     /// Takes `key` and `range_end` as a range request does: an empty end selects one key, an end of
     /// one zero byte is unbounded.
     pub fn of(key: &[u8], range_end: &[u8]) -> Self {
+        steps::note();
         let end = match range_end {
             [] => {
                 // The next key in byte order.
@@ -65,25 +68,56 @@ impl Union {
         Self(merged)
     }
 
-    /// Whether every key of the range is included. An empty range counts as its first key.
-    pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
-        // Spans that touch were merged, so a covered range lies within a single one.
+    /// The span that includes `key`.
+    fn around(&self, key: &[u8]) -> Option<&Span> {
+        steps::note();
         let after = self.0.partition_point(|span| span.start.as_ref() <= key);
-        let Some(span) = after.checked_sub(1).map(|index| &self.0[index]) else {
+        let span = &self.0[after.checked_sub(1)?];
+        span.end
+            .as_deref()
+            .is_none_or(|end| key < end)
+            .then_some(span)
+    }
+}
+
+/// Whether the unions together include every key of the range. An empty range counts as its first
+/// key.
+pub fn cover<'a>(
+    unions: impl Iterator<Item = &'a Union> + Clone,
+    key: &[u8],
+    range_end: &[u8],
+) -> bool {
+    // Adjacent spans of several roles may cover a range together.
+    let mut next = key;
+    loop {
+        let Some(span) = unions.clone().find_map(|union| union.around(next)) else {
             return false;
         };
-
-        let Some(end) = &span.end else { return true };
-        match range_end {
-            [0] => false,
-            // Also a single key, whose `range_end` is empty.
-            range_end if range_end <= key => end.as_ref() > key,
-            range_end => end.as_ref() >= range_end,
+        match &span.end {
+            Some(end) if range_end == [0] || end.as_ref() < range_end => next = end,
+            // Also for a single key, whose `range_end` is empty.
+            _ => return true,
         }
     }
 }
 
-/// The combined grants of a user's roles.
+/// Whether the unions include every key of a set, of which `first_from` returns the first key that
+/// is not less than its argument. The keys within one span are skipped together.
+pub fn cover_set<'a>(
+    unions: impl Iterator<Item = &'a Union> + Clone,
+    first_from: impl Fn(&[u8]) -> Option<Bytes>,
+) -> bool {
+    let mut next = first_from(&[]);
+    while let Some(key) = next {
+        let Some(span) = unions.clone().find_map(|union| union.around(&key)) else {
+            return false;
+        };
+        next = span.end.as_deref().and_then(&first_from);
+    }
+    true
+}
+
+/// The merged permissions of a role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grants {
     pub read: Union,

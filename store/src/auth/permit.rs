@@ -4,11 +4,12 @@
 //! members decide alike. The edge uses the finer checks for reads. Every check passes while
 //! authentication is disabled.
 
+use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
 use pb::request_op::Request;
 
-use super::grants::Grants;
-use super::state::AuthState;
+use super::grants::{self, Union};
+use super::state::{AuthState, User};
 use super::{Caller, ROOT};
 use crate::command::Command;
 use crate::command::auth::AuthCommand;
@@ -17,6 +18,12 @@ use crate::ids::LeaseId;
 use crate::lease::table::LeaseTable;
 
 type Permitted = Result<(), AuthError>;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Use {
+    Read,
+    Write,
+}
 
 impl AuthState {
     /// Whether `caller` may run `command`. Every new command must be listed here.
@@ -84,14 +91,27 @@ impl AuthState {
     /// # Errors
     /// `UserEmpty`, `OldRevision`, `PermissionDenied`.
     pub fn may_read(&self, caller: &Caller, key: &[u8], range_end: &[u8]) -> Permitted {
-        self.granted(caller, |grants| grants.read.covers(key, range_end))
+        self.granted(caller, |user| {
+            grants::cover(self.unions(user, Use::Read), key, range_end)
+        })
     }
 
     fn may_write(&self, caller: &Caller, key: &[u8], range_end: &[u8]) -> Permitted {
-        self.granted(caller, |grants| grants.write.covers(key, range_end))
+        self.granted(caller, |user| {
+            grants::cover(self.unions(user, Use::Write), key, range_end)
+        })
     }
 
-    fn granted(&self, caller: &Caller, covers: impl FnOnce(&Grants) -> bool) -> Permitted {
+    /// The keys that each role of `user` may use in this way.
+    fn unions(&self, user: &User, usage: Use) -> impl Iterator<Item = &Union> + Clone {
+        let roles = user.roles.iter().filter_map(|role| self.role(role));
+        roles.map(move |role| match usage {
+            Use::Read => &role.grants.read,
+            Use::Write => &role.grants.write,
+        })
+    }
+
+    fn granted(&self, caller: &Caller, covers: impl FnOnce(&User) -> bool) -> Permitted {
         let Caller::User { name, revision } = caller else {
             return self.require_user(caller);
         };
@@ -104,12 +124,7 @@ impl AuthState {
         }
 
         let user = self.user(name).ok_or(AuthError::PermissionDenied)?;
-        let granted = user.roles.contains(ROOT)
-            || self
-                .grants
-                .get(&**name)
-                .is_some_and(|grants| covers(grants));
-        if granted {
+        if user.roles.contains(ROOT) || covers(user) {
             Ok(())
         } else {
             Err(AuthError::PermissionDenied)
@@ -175,22 +190,25 @@ impl AuthState {
     /// # Errors
     /// As [`AuthState::may_read`].
     pub fn may_use_lease(&self, caller: &Caller, lease: LeaseId, leases: &LeaseTable) -> Permitted {
-        self.may_write_keys(caller, || leases.keys(lease).unwrap_or_default().1)
+        self.may_use_keys(caller, Use::Write, |from| leases.first_key(lease, from))
     }
 
-    /// Whether `caller` may write each of these keys, which are not listed for an administrator.
-    pub(crate) fn may_write_keys(
+    /// Whether `caller` may use every key of a set, of which `first_from` returns the first key
+    /// that is not less than its argument.
+    pub(crate) fn may_use_keys(
         &self,
         caller: &Caller,
-        keys: impl FnOnce() -> Vec<bytes::Bytes>,
+        usage: Use,
+        first_from: impl Fn(&[u8]) -> Option<Bytes>,
     ) -> Permitted {
         self.require_user(caller)?;
-        if self.require_root(caller).is_ok() {
+        // As in etcd, an outdated caller is refused only if there is a key to check.
+        if self.require_root(caller).is_ok() || first_from(&[]).is_none() {
             return Ok(());
         }
-        keys()
-            .iter()
-            .try_for_each(|key| self.may_write(caller, key, &[]))
+        self.granted(caller, |user| {
+            grants::cover_set(self.unions(user, usage), first_from)
+        })
     }
 
     /// Whether `caller` may read each of these keys.

@@ -1,7 +1,8 @@
 //! The replicated auth state: users, roles, whether authentication is enabled, and a revision that
 //! counts changes.
 //!
-//! Copy-on-write: readers keep the version they started with while apply changes the next one.
+//! Copy-on-write: readers keep the version they started with while apply changes the next one,
+//! which shares all other users and roles with it.
 //! [`Effects`] lists what a command changed, for the storage and the token table.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,10 +13,12 @@ use kontiki_api::authpb::permission::Type as Access;
 use kontiki_api::{authpb, etcdserverpb as pb};
 
 use super::grants::{self, Grants, Span, Union};
+use super::shared_map::SharedMap;
 use super::{Caller, ROOT};
 use crate::command::auth::{AssignToken, AuthAnswer, AuthCommand};
 use crate::error::auth::AuthError;
 use crate::ids::LogIndex;
+use crate::mvcc::steps;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
@@ -25,10 +28,34 @@ pub struct User {
     pub(crate) no_password: bool,
 }
 
-/// The permissions of a role, keyed by key and range end.
+/// Keyed by key and range end.
+type Permissions = BTreeMap<(Bytes, Bytes), Access>;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
-    pub(crate) permissions: BTreeMap<(Bytes, Bytes), Access>,
+    pub(crate) permissions: Permissions,
+    /// Derived from `permissions`.
+    pub(super) grants: Grants,
+}
+
+impl Role {
+    pub(crate) fn new(permissions: Permissions) -> Self {
+        let without = |excluded: Access| {
+            let ranges = permissions
+                .iter()
+                .filter(|(_, access)| **access != excluded);
+            let spans = ranges.map(|((key, range_end), _)| Span::of(key, range_end));
+            Union::of(spans.collect())
+        };
+        let grants = Grants {
+            read: without(Access::Write),
+            write: without(Access::Read),
+        };
+        Self {
+            permissions,
+            grants,
+        }
+    }
 }
 
 /// One version of the state. A new store starts at revision 1 with authentication disabled.
@@ -36,10 +63,10 @@ pub struct Role {
 pub struct AuthState {
     pub(super) enabled: bool,
     pub(super) revision: u64,
-    pub(super) users: BTreeMap<String, Arc<User>>,
-    pub(super) roles: BTreeMap<String, Arc<Role>>,
-    /// The grants of each user, which are derived from `users` and `roles`.
-    pub(super) grants: BTreeMap<String, Arc<Grants>>,
+    pub(super) users: SharedMap<Arc<User>>,
+    pub(super) roles: SharedMap<Arc<Role>>,
+    /// The users of each role that has any; derived from `users`.
+    holders: SharedMap<SharedMap<()>>,
 }
 
 impl Default for AuthState {
@@ -47,9 +74,9 @@ impl Default for AuthState {
         Self {
             enabled: false,
             revision: 1,
-            users: BTreeMap::new(),
-            roles: BTreeMap::new(),
-            grants: BTreeMap::new(),
+            users: SharedMap::default(),
+            roles: SharedMap::default(),
+            holders: SharedMap::default(),
         }
     }
 }
@@ -88,12 +115,12 @@ impl AuthState {
 
     /// The names of all users, sorted.
     pub fn user_names(&self) -> Vec<String> {
-        self.users.keys().cloned().collect()
+        self.users.names().map(str::to_owned).collect()
     }
 
     /// The names of all roles, sorted.
     pub fn role_names(&self) -> Vec<String> {
-        self.roles.keys().cloned().collect()
+        self.roles.names().map(str::to_owned).collect()
     }
 
     /// The roles of a user, sorted.
@@ -145,19 +172,20 @@ impl AuthState {
         }
     }
 
-    /// Restores a stored user; call [`AuthState::restored`] after the last one.
-    pub(crate) fn restore_user(&mut self, name: String, user: User) {
+    pub(crate) fn restore_user(&mut self, name: &str, user: User) {
+        for role in &user.roles {
+            self.add_holder(role, name);
+        }
         self.users.insert(name, Arc::new(user));
     }
 
-    pub(crate) fn restore_role(&mut self, name: String, role: Role) {
+    pub(crate) fn restore_role(&mut self, name: &str, role: Role) {
         self.roles.insert(name, Arc::new(role));
     }
 
     pub(crate) fn restored(&mut self, enabled: bool, revision: u64) {
         self.enabled = enabled;
         self.revision = revision;
-        self.rebuild_grants(&self.users.keys().cloned().collect());
     }
 
     /// Applies a command from the log at `index`. Permissions have been checked before. A failed
@@ -222,7 +250,7 @@ impl AuthState {
         if request.name.is_empty() {
             return Err(AuthError::UserEmpty);
         }
-        if self.users.contains_key(&request.name) {
+        if self.user(&request.name).is_some() {
             return Err(AuthError::UserExists);
         }
 
@@ -237,19 +265,22 @@ impl AuthState {
             no_password,
             roles: BTreeSet::new(),
         };
-        self.users.insert(request.name.clone(), Arc::new(user));
-        Ok(self.users_changed([request.name.clone()].into()))
+        Ok(self.store_user(&request.name, user))
     }
 
     fn user_delete(&mut self, name: &str) -> Result<Effects, AuthError> {
         if self.enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
-        self.users.remove(name).ok_or(AuthError::UserNotFound)?;
-        let effects = self.users_changed([name.to_owned()].into());
+        let user = self.users.get(name).ok_or(AuthError::UserNotFound)?.clone();
+
+        for role in &user.roles {
+            self.remove_holder(role, name);
+        }
+        self.users.remove(name);
         Ok(Effects {
             token: Some(TokenChange::ForgetUser(name.to_owned())),
-            ..effects
+            ..self.user_changed(name)
         })
     }
 
@@ -257,62 +288,67 @@ impl AuthState {
         &mut self,
         request: &pb::AuthUserChangePasswordRequest,
     ) -> Result<Effects, AuthError> {
-        let user = self.user_mut(&request.name)?;
+        let mut user = self.copy_of_user(&request.name)?;
         if !user.no_password {
             user.hash.clone_from(&request.hashed_password);
         }
-        let effects = self.users_changed([request.name.clone()].into());
         Ok(Effects {
             token: Some(TokenChange::ForgetUser(request.name.clone())),
-            ..effects
+            ..self.store_user(&request.name, user)
         })
     }
 
     fn user_grant_role(&mut self, name: &str, role: &str) -> Result<Effects, AuthError> {
+        let mut user = self.copy_of_user(name)?;
         // The root role can be granted without having been added.
-        let known = role == ROOT || self.roles.contains_key(role);
-        let user = self.user_mut(name)?;
-        if !known {
+        if role != ROOT && self.role(role).is_none() {
             return Err(AuthError::RoleNotFound);
         }
         if !user.roles.insert(role.to_owned()) {
             return Ok(Effects::default());
         }
-        Ok(self.users_changed([name.to_owned()].into()))
+
+        self.add_holder(role, name);
+        Ok(self.store_user(name, user))
     }
 
     fn user_revoke_role(&mut self, name: &str, role: &str) -> Result<Effects, AuthError> {
         if self.enabled && name == ROOT && role == ROOT {
             return Err(AuthError::InvalidManagement);
         }
-        if !self.user_mut(name)?.roles.remove(role) {
+        let mut user = self.copy_of_user(name)?;
+        if !user.roles.remove(role) {
             return Err(AuthError::RoleNotGranted);
         }
-        Ok(self.users_changed([name.to_owned()].into()))
+
+        self.remove_holder(role, name);
+        Ok(self.store_user(name, user))
     }
 
     fn role_add(&mut self, name: &str) -> Result<Effects, AuthError> {
         if name.is_empty() {
             return Err(AuthError::RoleEmpty);
         }
-        if self.roles.contains_key(name) {
+        if self.role(name).is_some() {
             return Err(AuthError::RoleExists);
         }
-        self.roles.insert(name.to_owned(), Arc::default());
-        Ok(self.role_changed(name))
+        Ok(self.store_role(name, Permissions::new()))
     }
 
     fn role_delete(&mut self, name: &str) -> Result<Effects, AuthError> {
         if self.enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
-        self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
+        self.role(name).ok_or(AuthError::RoleNotFound)?;
 
-        let holders = self.users_with(name);
-        for user in &holders {
-            self.user_mut(user)?.roles.remove(name);
+        let holders: BTreeSet<String> = self.users_with(name).map(str::to_owned).collect();
+        for holder in &holders {
+            let mut user = self.copy_of_user(holder).expect("a holder is a user");
+            user.roles.remove(name);
+            self.users.insert(holder, Arc::new(user));
         }
-        self.rebuild_grants(&holders);
+        self.holders.remove(name);
+        self.roles.remove(name);
         Ok(Effects {
             users: holders,
             ..self.role_changed(name)
@@ -334,8 +370,9 @@ impl AuthState {
         // Copied, because the request's bytes would keep its larger buffer alive.
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let range = (own(&permission.key), own(&permission.range_end));
-        self.role_mut(name)?.permissions.insert(range, access);
-        Ok(self.role_changed(name))
+        let mut permissions = self.copy_of_permissions(name)?;
+        permissions.insert(range, access);
+        Ok(self.store_role(name, permissions))
     }
 
     fn role_revoke(
@@ -343,22 +380,18 @@ impl AuthState {
         request: &pb::AuthRoleRevokePermissionRequest,
     ) -> Result<Effects, AuthError> {
         let range = (request.key.clone(), request.range_end.clone());
-        if self
-            .role_mut(&request.role)?
-            .permissions
-            .remove(&range)
-            .is_none()
-        {
+        let mut permissions = self.copy_of_permissions(&request.role)?;
+        if permissions.remove(&range).is_none() {
             return Err(AuthError::PermissionNotGranted);
         }
-        Ok(self.role_changed(&request.role))
+        Ok(self.store_role(&request.role, permissions))
     }
 
     /// Issues a token after the proposing member verified the password at the request's revision.
     ///
     /// # Errors
     /// `OldRevision` if the state has changed since, and those of [`AuthState::password_hash`].
-    pub(crate) fn assign_token(
+    fn assign_token(
         &self,
         index: LogIndex,
         request: &AssignToken,
@@ -383,74 +416,60 @@ impl AuthState {
         ))
     }
 
-    fn user_mut(&mut self, name: &str) -> Result<&mut User, AuthError> {
-        self.users
-            .get_mut(name)
-            .map(Arc::make_mut)
-            .ok_or(AuthError::UserNotFound)
+    fn copy_of_user(&self, name: &str) -> Result<User, AuthError> {
+        steps::note();
+        self.user(name).cloned().ok_or(AuthError::UserNotFound)
     }
 
-    fn role_mut(&mut self, name: &str) -> Result<&mut Role, AuthError> {
-        self.roles
-            .get_mut(name)
-            .map(Arc::make_mut)
-            .ok_or(AuthError::RoleNotFound)
+    fn copy_of_permissions(&self, role: &str) -> Result<Permissions, AuthError> {
+        let role = self.role(role).ok_or(AuthError::RoleNotFound)?;
+        Ok(role.permissions.clone())
     }
 
-    fn users_with(&self, role: &str) -> BTreeSet<String> {
-        self.users
-            .iter()
-            .filter(|(_, user)| user.roles.contains(role))
-            .map(|(name, _)| name.clone())
-            .collect()
+    fn store_user(&mut self, name: &str, user: User) -> Effects {
+        self.users.insert(name, Arc::new(user));
+        self.user_changed(name)
     }
 
-    fn users_changed(&mut self, users: BTreeSet<String>) -> Effects {
+    fn store_role(&mut self, name: &str, permissions: Permissions) -> Effects {
+        self.roles.insert(name, Arc::new(Role::new(permissions)));
+        self.role_changed(name)
+    }
+
+    fn user_changed(&mut self, user: &str) -> Effects {
         self.revision += 1;
-        self.rebuild_grants(&users);
         Effects {
-            users,
+            users: [user.to_owned()].into(),
             ..Effects::default()
         }
     }
 
     fn role_changed(&mut self, role: &str) -> Effects {
         self.revision += 1;
-        self.rebuild_grants(&self.users_with(role));
         Effects {
             roles: [role.to_owned()].into(),
             ..Effects::default()
         }
     }
 
-    /// Recomputes the grants of these users.
-    fn rebuild_grants(&mut self, users: &BTreeSet<String>) {
-        for name in users {
-            let Some(user) = self.users.get(name) else {
-                self.grants.remove(name);
-                continue;
-            };
-            let mut read = Vec::new();
-            let mut write = Vec::new();
-            let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-            for ((key, range_end), access) in roles.flat_map(|role| &role.permissions) {
-                let span = Span::of(key, range_end);
-                match access {
-                    Access::Read => read.push(span),
-                    Access::Write => write.push(span),
-                    Access::Readwrite => {
-                        read.push(span.clone());
-                        write.push(span);
-                    }
-                }
-            }
+    pub(super) fn users_with(&self, role: &str) -> impl Iterator<Item = &str> {
+        let holders = self.holders.get(role).into_iter();
+        holders.flat_map(|holders| holders.names())
+    }
 
-            // Merged, because adjacent ranges of several roles may cover a request together.
-            let grants = Grants {
-                read: Union::of(read),
-                write: Union::of(write),
-            };
-            self.grants.insert(name.clone(), Arc::new(grants));
+    fn add_holder(&mut self, role: &str, user: &str) {
+        let mut holders = self.holders.get(role).cloned().unwrap_or_default();
+        holders.insert(user, ());
+        self.holders.insert(role, holders);
+    }
+
+    fn remove_holder(&mut self, role: &str, user: &str) {
+        let mut holders = self.holders.get(role).cloned().unwrap_or_default();
+        holders.remove(user);
+        if holders.is_empty() {
+            self.holders.remove(role);
+        } else {
+            self.holders.insert(role, holders);
         }
     }
 

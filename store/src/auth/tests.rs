@@ -14,6 +14,8 @@ use crate::ids::{LeaseId, LogIndex};
 use crate::lease::table::LeaseTable;
 use crate::state::testing::{delete, delete_op, put, put_op, range, range_op, txn, txn_op};
 
+mod growth;
+
 fn text(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
@@ -243,7 +245,7 @@ proptest! {
         let wanted: Vec<_> = probes.iter().filter(|probe| inside(probe, &key, &end) || **probe == key).collect();
         let granted = |probe: &[u8]| valid.clone().any(|(key, end)| inside(probe, key, end));
         let expected = wanted.iter().all(|probe| granted(probe));
-        prop_assert_eq!(union.covers(&key, &end), expected);
+        prop_assert_eq!(super::grants::cover([&union].into_iter(), &key, &end), expected);
     }
 }
 

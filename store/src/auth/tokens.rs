@@ -4,20 +4,25 @@
 //! through the log, so every member knows them all; their last use is local, and a restart drops
 //! the table.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::state::TokenChange;
 use crate::limits;
+use crate::mvcc::steps;
 
 /// The time of the last use, and a sequence number that makes it unique.
 type LastUse = (Duration, u64);
 
+const INDEXED: &str = "the indexes have exactly the tokens of the table";
+
 #[derive(Debug, Default)]
 pub(crate) struct TokenTable {
-    tokens: HashMap<String, Token>,
-    by_use: BTreeMap<LastUse, String>,
+    tokens: HashMap<Arc<str>, Token>,
+    by_use: BTreeMap<LastUse, Arc<str>>,
+    /// Pairs of a user and a token.
+    by_user: BTreeSet<(Arc<str>, Arc<str>)>,
     next: u64,
 }
 
@@ -56,20 +61,19 @@ impl TokenTable {
         // precise enough.
         let step = (ttl / 8).min(Duration::from_secs(1));
         if now.saturating_sub(found.last_use.0) >= step {
-            self.by_use.remove(&found.last_use);
+            let token = self.by_use.remove(&found.last_use).expect(INDEXED);
             found.last_use = (now, self.next);
-            self.by_use.insert(found.last_use, token.to_owned());
+            self.by_use.insert(found.last_use, token);
         }
         Some(found.user.clone())
     }
 
     /// Removes all tokens that have been unused for longer than `ttl`.
     pub(crate) fn expire(&mut self, now: Duration, ttl: Duration) {
-        while let Some(first) = self.by_use.first_entry() {
-            if now.saturating_sub(first.key().0) <= ttl {
-                break;
-            }
-            self.tokens.remove(&first.remove());
+        while let Some(((last_use, _), oldest)) = self.by_use.first_key_value()
+            && now.saturating_sub(*last_use) > ttl
+        {
+            self.remove(oldest.clone());
         }
     }
 
@@ -81,18 +85,20 @@ impl TokenTable {
     fn assign(&mut self, token: &str, user: &str, now: Duration) {
         // A full table evicts the least recently used token, so that logins keep working.
         if self.tokens.len() >= limits::AUTH_TOKENS_MAX
-            && let Some((_, oldest)) = self.by_use.pop_first()
+            && let Some((_, oldest)) = self.by_use.first_key_value()
         {
-            self.tokens.remove(&oldest);
+            self.remove(oldest.clone());
         }
 
         // The counter keeps apart the uses of one instant.
         self.next += 1;
         let last_use = (now, self.next);
+        let token: Arc<str> = token.into();
+        let user: Arc<str> = user.into();
         let before = self.tokens.insert(
-            token.to_owned(),
+            token.clone(),
             Token {
-                user: user.into(),
+                user: user.clone(),
                 last_use,
             },
         );
@@ -100,17 +106,24 @@ impl TokenTable {
             before.is_none(),
             "a token contains its log index and so is unique"
         );
-        self.by_use.insert(last_use, token.to_owned());
+        self.by_use.insert(last_use, token.clone());
+        self.by_user.insert((user, token));
     }
 
     fn forget_user(&mut self, user: &str) {
-        self.tokens.retain(|_, token| {
-            let keep = &*token.user != user;
-            if !keep {
-                self.by_use.remove(&token.last_use);
-            }
-            keep
-        });
+        let first: (Arc<str>, Arc<str>) = (user.into(), Arc::default());
+        while let Some((owner, token)) = self.by_user.range(&first..).next()
+            && **owner == *user
+        {
+            self.remove(token.clone());
+        }
+    }
+
+    fn remove(&mut self, token: Arc<str>) {
+        steps::note();
+        let Token { user, last_use } = self.tokens.remove(&token).expect(INDEXED);
+        self.by_use.remove(&last_use);
+        self.by_user.remove(&(user, token));
     }
 }
 
@@ -151,6 +164,7 @@ mod tests {
         assert_eq!(table.user_of("b.2", at(600), TTL), None);
         assert_eq!(table.user_of("a.1", at(901), TTL), None);
         assert_eq!((table.len(), table.by_use.len()), (0, 0));
+        assert!(table.by_user.is_empty());
     }
 
     #[test]
@@ -164,6 +178,19 @@ mod tests {
         assert_eq!(table.user_of("b.2", at(1), TTL).as_deref(), Some("bob"));
         table.change(&TokenChange::ForgetAll, at(1));
         assert_eq!((table.len(), table.by_use.len()), (0, 0));
+    }
+
+    #[test]
+    fn dropping_the_tokens_of_a_user_visits_no_others() {
+        let mut table = TokenTable::default();
+        for number in 0..1000 {
+            let name = format!("user{number}");
+            table.change(&assigned(&format!("t.{number}"), &name), at(0));
+        }
+
+        let forget = TokenChange::ForgetUser("user7".to_owned());
+        assert_eq!(steps::of(|| table.change(&forget, at(1))), 1);
+        assert_eq!(table.len(), 999);
     }
 
     #[test]

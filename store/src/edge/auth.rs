@@ -1,7 +1,8 @@
 //! The Auth service: users, roles, permissions and tokens.
 //!
 //! Changes are authorized in apply, because the caller is part of the log entry. Queries read this
-//! member's state after a read barrier, which is as current as going through the log.
+//! member's state after a read barrier, which is as current as going through the log. They are
+//! rare and their answers can be long, so these are built off the store's thread.
 
 use std::sync::Arc;
 
@@ -12,10 +13,13 @@ use kontiki_api::etcdserverpb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
 use super::access::{Sender, split};
+use super::offloading::{Unbounded, respond};
 use super::{Edge, response};
 use crate::auth::{AuthAnswer, AuthCommand, AuthError, AuthState, Caller};
 use crate::command::Command;
 use crate::error::StoreError;
+use crate::io::offload::offload;
+use crate::mvcc::cost::{Budget, Heavy};
 
 impl Edge {
     /// Applies a change on behalf of `sender`.
@@ -155,11 +159,9 @@ impl Auth for Edge {
                 state.may_see_user(caller, &request.name)
             })
             .await?;
-        let roles = state.roles_of(&request.name)?;
-        Ok(Response::new(pb::AuthUserGetResponse {
-            header: Some(self.header_now()),
-            roles,
-        }))
+        let roles = offload(async move { state.roles_of(&request.name) }).await?;
+        let header = Some(self.header_now());
+        Ok(respond(pb::AuthUserGetResponse { header, roles }, None))
     }
 
     async fn user_list(
@@ -167,14 +169,10 @@ impl Auth for Edge {
         request: Request<pb::AuthUserListRequest>,
     ) -> Result<Response<pb::AuthUserListResponse>, Status> {
         let (sender, _) = split(request);
-        let users = self
-            .ask(&sender, AuthState::require_root)
-            .await?
-            .user_names();
-        Ok(Response::new(pb::AuthUserListResponse {
-            header: Some(self.header_now()),
-            users,
-        }))
+        let state = self.ask(&sender, AuthState::require_root).await?;
+        let users = offload(async move { state.user_names() }).await;
+        let header = Some(self.header_now());
+        Ok(respond(pb::AuthUserListResponse { header, users }, None))
     }
 
     async fn user_delete(
@@ -250,11 +248,9 @@ impl Auth for Edge {
                 state.may_see_role(caller, &request.role)
             })
             .await?;
-        let perm = state.permissions_of(&request.role)?;
-        Ok(Response::new(pb::AuthRoleGetResponse {
-            header: Some(self.header_now()),
-            perm,
-        }))
+        let perm = offload(async move { state.permissions_of(&request.role) }).await?;
+        let header = Some(self.header_now());
+        Ok(respond(pb::AuthRoleGetResponse { header, perm }, None))
     }
 
     async fn role_list(
@@ -262,14 +258,10 @@ impl Auth for Edge {
         request: Request<pb::AuthRoleListRequest>,
     ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
         let (sender, _) = split(request);
-        let roles = self
-            .ask(&sender, AuthState::require_root)
-            .await?
-            .role_names();
-        Ok(Response::new(pb::AuthRoleListResponse {
-            header: Some(self.header_now()),
-            roles,
-        }))
+        let state = self.ask(&sender, AuthState::require_root).await?;
+        let roles = offload(async move { state.role_names() }).await;
+        let header = Some(self.header_now());
+        Ok(respond(pb::AuthRoleListResponse { header, roles }, None))
     }
 
     async fn role_delete(
@@ -307,6 +299,30 @@ impl Auth for Edge {
         Ok(Response::new(pb::AuthRoleRevokePermissionResponse {
             header,
         }))
+    }
+}
+
+impl Unbounded for pb::AuthUserGetResponse {
+    fn charge(&self, budget: &mut Budget) -> Result<(), Heavy> {
+        budget.spend(self.roles.len(), 0)
+    }
+}
+
+impl Unbounded for pb::AuthUserListResponse {
+    fn charge(&self, budget: &mut Budget) -> Result<(), Heavy> {
+        budget.spend(self.users.len(), 0)
+    }
+}
+
+impl Unbounded for pb::AuthRoleGetResponse {
+    fn charge(&self, budget: &mut Budget) -> Result<(), Heavy> {
+        budget.spend(self.perm.len(), 0)
+    }
+}
+
+impl Unbounded for pb::AuthRoleListResponse {
+    fn charge(&self, budget: &mut Budget) -> Result<(), Heavy> {
+        budget.spend(self.roles.len(), 0)
     }
 }
 

@@ -12,6 +12,7 @@ use super::access::{Sender, split};
 use super::offloading::respond;
 use super::{Edge, keep_alive, response};
 use crate::auth::Caller;
+use crate::auth::permit::Use;
 use crate::command::Command;
 use crate::error::StoreError;
 use crate::ids::LeaseId;
@@ -49,7 +50,7 @@ fn leases(reader: &Reader, caller: &Caller) -> Result<Vec<pb::LeaseStatus>, Stor
         reader.auth().require_user(caller)?;
         leases
             .iter()
-            .try_for_each(|(lease, _)| keys(reader, caller, *lease).map(drop))?;
+            .try_for_each(|(lease, _)| reader.may_use_keys(caller, Use::Read, *lease))?;
     }
     Ok(leases
         .into_iter()

@@ -102,6 +102,13 @@ impl LeaseTable {
         self.leases.get(&id).map_or(0, |lease| lease.keys.len())
     }
 
+    /// The first key of a lease that is not less than `from`.
+    pub(crate) fn first_key(&self, id: LeaseId, from: &[u8]) -> Option<Bytes> {
+        let keys = &self.leases.get(&id)?.keys;
+        let mut rest = keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
+        rest.next().cloned()
+    }
+
     /// The rest of [`LeaseTable::list`] after the lease `last`.
     pub(crate) fn list_after(&self, last: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, i64)> {
         let rest = self.leases.range((

@@ -69,8 +69,10 @@ pub(crate) struct Estimate<'a> {
     pub(crate) current: At,
     /// Whether a watcher makes every write read the value that it replaces.
     pub(crate) previous_wanted: bool,
-    /// The keys that a put with this lease visits to check its permission.
-    pub(crate) lease_keys: &'a dyn Fn(i64) -> usize,
+    /// The roles that one permission check searches.
+    pub(crate) roles: usize,
+    /// The permission checks for the keys of a lease.
+    pub(crate) lease_checks: &'a dyn Fn(i64) -> usize,
     pub(crate) budget: &'a mut Budget,
 }
 
@@ -82,12 +84,12 @@ impl Estimate<'_> {
             self.current
         };
 
-        self.budget.spend(1, 0)?;
+        self.operations(1)?;
         range::charge(self.index, at, request, self.budget)
     }
 
     pub(crate) fn put(&mut self, request: &pb::PutRequest) -> Result<(), Heavy> {
-        self.budget.spend((self.lease_keys)(request.lease), 0)?;
+        self.operations((self.lease_checks)(request.lease))?;
         let reads_previous = request.prev_kv || request.ignore_value || self.previous_wanted;
         self.visit(&request.key, &Bytes::new(), reads_previous)
     }
@@ -124,13 +126,19 @@ impl Estimate<'_> {
         })
     }
 
+    /// Charges what every operation costs, with its permission check.
+    fn operations(&mut self, count: usize) -> Result<(), Heavy> {
+        self.budget.spend(count, 0)?;
+        self.budget.spend_steps(count * self.roles)
+    }
+
     pub(crate) fn visit(
         &mut self,
         key: &Bytes,
         range_end: &Bytes,
         with_values: bool,
     ) -> Result<(), Heavy> {
-        self.budget.spend(1, 0)?;
+        self.operations(1)?;
         if range_end.is_empty() && !with_values {
             // Most writes, which need no lookup.
             return Ok(());

@@ -392,13 +392,6 @@ impl<'a> Writer<'a> {
         command: &AuthCommand,
     ) -> Result<AuthAnswer, AuthError> {
         let current = &self.stage.auth;
-        // Logging in is frequent and does not modify the state, so avoid cloning it.
-        if let AuthCommand::AssignToken(request) = command {
-            let (answer, effects) = current.assign_token(index, request)?;
-            self.stage.token_changes.extend(effects.token);
-            return Ok(answer);
-        }
-
         let mut next = AuthState::clone(current);
         let (answer, mut effects) = next.apply(index, command)?;
         self.stage.token_changes.extend(effects.token.take());

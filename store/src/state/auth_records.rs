@@ -90,10 +90,10 @@ pub(super) fn load(engine: &Engine) -> Result<AuthState, OpenError> {
 
     let mut state = AuthState::default();
     for user in users {
-        state.restore_user(text(&user.name)?, decode_user(user)?);
+        state.restore_user(&text(&user.name)?, decode_user(user)?);
     }
     for role in roles {
-        state.restore_role(text(&role.name)?, decode_role(role));
+        state.restore_role(&text(&role.name)?, decode_role(role));
     }
     // Without a record, the revision reads as 0.
     state.restored(enabled, revision.max(state.revision()));
@@ -157,7 +157,7 @@ fn encode_user(name: &str, user: &User) -> Vec<u8> {
 }
 
 fn encode_role(name: &str, role: &Role) -> Vec<u8> {
-    let Role { permissions } = role;
+    let permissions = &role.permissions;
     let permission = |((key, range_end), access): (&(Bytes, Bytes), &Access)| authpb::Permission {
         perm_type: (*access).into(),
         key: key.clone(),
@@ -188,7 +188,5 @@ fn decode_role(role: authpb::Role) -> Role {
         let access = permission.perm_type();
         ((permission.key, permission.range_end), access)
     });
-    Role {
-        permissions: permissions.collect(),
-    }
+    Role::new(permissions.collect())
 }

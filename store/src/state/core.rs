@@ -126,7 +126,8 @@ impl Core {
     pub(crate) fn publish_auth(&self, auth: Arc<AuthState>, changes: &[TokenChange]) {
         if !Arc::ptr_eq(&*self.auth.read(), &auth) {
             let enabled = auth.is_enabled();
-            *self.auth.write() = auth;
+            // Freed outside the lock: the deletion of a role may have replaced many users.
+            let _previous = mem::replace(&mut *self.auth.write(), auth);
             self.auth_enabled.store(enabled, Ordering::Release);
         }
 

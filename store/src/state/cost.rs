@@ -38,7 +38,8 @@ impl Reader {
             index: &index,
             current,
             previous_wanted: false,
-            lease_keys: &|_| 0,
+            roles: 0,
+            lease_checks: &|_| 0,
             budget: &mut budget,
         };
         charge(&mut estimate).is_err()
@@ -60,14 +61,12 @@ impl State {
         let index = self.core.index.read();
         let leases = self.core.leases.read();
         let auth = &self.stage.auth;
+        let caller = &context.caller;
+        let roles = auth.roles_checked(caller);
         // Other users than root need a permission for every key of a lease that they use.
-        let checks_leases = auth.is_enabled() && auth.require_root(&context.caller).is_err();
-        let lease_keys = |lease: i64| {
-            if checks_leases {
-                leases.key_count(LeaseId(lease))
-            } else {
-                0
-            }
+        let lease_checks = |lease: i64| match roles {
+            0 => 0,
+            _ => auth.lease_checks(caller, leases.key_count(LeaseId(lease))),
         };
 
         let previous_wanted = self.hub.previous_wanted();
@@ -75,7 +74,8 @@ impl State {
             index: &index,
             current: At::Newest,
             previous_wanted,
-            lease_keys: &lease_keys,
+            roles,
+            lease_checks: &lease_checks,
             budget,
         };
 
@@ -87,18 +87,22 @@ impl State {
                 let mut keys = leases.keys_after(LeaseId(request.id), None);
                 keys.try_for_each(|key| estimate.visit(key, &Bytes::new(), previous_wanted))
             }
+            Command::Auth(command) => auth.charge(command, estimate.budget),
+            Command::LeaseCheckpoint(checkpoint) => {
+                let leases =
+                    checkpoint.open.len() + checkpoint.remaining_s.len() + checkpoint.clear.len();
+                estimate.budget.spend(leases, 0)
+            }
             // Compaction only moves the floor here, and the rest concerns no keys.
             Command::Compact(_)
             | Command::LeaseGrant(_)
             | Command::PublishMember(_)
-            | Command::Auth(_)
             | Command::MemberAdd(_)
             | Command::MemberRemove(_)
             | Command::MemberChange(_)
             | Command::Alarm(_)
             | Command::SetClusterVersion(_)
             | Command::SetDowngrade(_)
-            | Command::LeaseCheckpoint(_)
             | Command::Quarantine(_) => estimate.budget.spend(1, 0),
         }
     }

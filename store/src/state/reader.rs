@@ -14,6 +14,7 @@ use super::agreed::{self, Agreed};
 use super::compactor::Compactor;
 use super::core::Core;
 use super::{check, hash};
+use crate::auth::permit::Use;
 use crate::auth::{AuthError, AuthState, Caller};
 use crate::error::StoreError;
 use crate::ids::{LeaseId, LogIndex, MemberId, Revision};
@@ -339,8 +340,19 @@ impl Reader {
     /// # Errors
     /// As [`AuthState::may_use_lease`].
     pub fn may_use_lease(&self, caller: &Caller, lease: LeaseId) -> Result<(), AuthError> {
-        self.auth()
-            .may_write_keys(caller, || self.lease_keys(lease).unwrap_or_default().1)
+        self.may_use_keys(caller, Use::Write, lease)
+    }
+
+    /// Checks the permission of `caller` for every key of a lease.
+    pub(crate) fn may_use_keys(
+        &self,
+        caller: &Caller,
+        usage: Use,
+        lease: LeaseId,
+    ) -> Result<(), AuthError> {
+        // The lock is taken for each key, so that the writer does not wait for the whole check.
+        let first_from = |from: &[u8]| self.core.leases.read().first_key(lease, from);
+        self.auth().may_use_keys(caller, usage, first_from)
     }
 
     /// Checks that `caller` may run a read-only transaction.

@@ -10,6 +10,8 @@ use crate::command::auth::AssignToken;
 use crate::command::{Command, Reply};
 use crate::error::StoreError;
 use crate::ids::LogIndex;
+use crate::limits::INLINE_READ_KEYS;
+use crate::mvcc::cost::Budget;
 
 fn setup() -> Vec<AuthCommand> {
     let user = |name: &str| {
@@ -249,4 +251,54 @@ fn tokens_are_valid_from_the_commit_until_the_password_changes() {
         .unwrap();
     assert_eq!(harness.reader().token_user(&token, TTL), None);
     assert_eq!(harness.run(&assign), denied(AuthError::OldRevision));
+}
+
+#[test]
+fn an_auth_command_is_heavy_by_the_records_that_it_rewrites() {
+    let mut harness = Harness::secured();
+    let permit = |role: &str, number: usize| {
+        AuthCommand::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest {
+            name: role.to_owned(),
+            perm: Some(authpb::Permission {
+                key: format!("k{number}").into(),
+                ..Default::default()
+            }),
+        })
+    };
+    let delete = |role: &str| {
+        AuthCommand::RoleDelete(pb::AuthRoleDeleteRequest {
+            role: role.to_owned(),
+        })
+    };
+
+    for number in 0..=INLINE_READ_KEYS {
+        let name = format!("user{number}");
+        let add = AuthCommand::UserAdd(pb::AuthUserAddRequest {
+            name: name.clone(),
+            ..Default::default()
+        });
+        let grant = AuthCommand::UserGrantRole(pb::AuthUserGrantRoleRequest {
+            user: name,
+            role: "r".to_owned(),
+        });
+        for command in [add, grant, permit("root", number)] {
+            harness.state.apply(&Command::Auth(command)).unwrap();
+        }
+    }
+
+    let context = Context {
+        index: LogIndex(0),
+        caller: Caller::Internal,
+    };
+    let is_heavy = |command| {
+        let command = Command::Auth(command);
+        let charged = harness
+            .state
+            .charge(&context, &command, &mut { Budget::READ });
+        charged.is_err()
+    };
+    assert!(is_heavy(permit("root", 0)), "many permissions");
+    assert!(is_heavy(delete("r")), "many users");
+    assert!(!is_heavy(permit("r", 0)));
+    assert!(!is_heavy(revoke()));
 }
