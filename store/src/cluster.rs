@@ -10,9 +10,11 @@
 pub mod activity;
 pub mod join;
 pub mod raft_config;
+pub(crate) mod recent_commits;
 pub mod reconfig_check;
 pub mod table;
 pub mod versions;
+pub mod voters;
 
 use serde::{Deserialize, Serialize};
 

@@ -365,7 +365,10 @@ pub const MEMBER_SILENT: Duration = Duration::from_secs(1);
 /// Uninterrupted activity after which the strict reconfiguration check counts a member as healthy.
 /// etcd's interval.
 pub const MEMBER_STABLE: Duration = Duration::from_secs(5);
-/// Largest lag, in entries, at which a new member gets its vote.
+/// A member has caught up if it has what the leader had committed this long ago, plus round trips.
+/// Otherwise it gets no vote, and does not count as healthy for a membership change.
+pub const CAUGHT_UP_LAG: Duration = Duration::from_secs(1);
+/// Largest lag, in entries, at which a leader that still serves yields to a better one.
 pub const PROMOTE_LAG_ENTRIES: u64 = 1000;
 /// Interval at which the leader reconciles Raft's configuration with the member table while they
 /// differ.

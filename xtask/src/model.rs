@@ -130,6 +130,8 @@ const SAFE: &[Bounds] = &[
     // Two voters at once: the first change is direct, and the second joint.
     change(FOUR, TWO),
     change(THREE, ONE),
+    // One voter takes the place of another, in a joint change.
+    change(THREE, OTHER_THREE),
     Bounds::new(3, 4, [THREE, TWO, ONE]),
     Bounds::new(2, 4, [THREE, FOUR, FIVE]),
     REPLACEMENT,

@@ -1,9 +1,13 @@
 //! Plans how Raft's configuration follows the member table, one step at a time.
 //!
 //! Every step is safe on its own: if the leader fails between two, the next leader continues from
-//! the current configuration. Removed voters are demoted first, because that can only help the
-//! quorum. A removed leader transfers leadership. A new voter is promoted once it runs and has
-//! caught up with the log.
+//! the current configuration. A new voter is promoted once it runs and has caught up with the log.
+//! A removed leader transfers leadership. A removed voter that runs keeps its vote until the
+//! [others](super::voters) can do without it.
+//!
+//! Promotions and demotions that are due together are one step. Taken one after the other, in
+//! either order, they would pass through voters that can lack a quorum while the old and the new
+//! ones both have theirs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,6 +15,7 @@ use std::fmt;
 use kontiki_api::etcdserverpb as pb;
 
 use super::MemberTable;
+use super::voters::{Condition, Conditions, Voters, can_commit};
 use crate::ids::MemberId;
 
 /// Raft's configuration.
@@ -30,12 +35,15 @@ impl Configuration {
     pub fn is_joint(&self) -> bool {
         self.voters.len() > 1
     }
+
+    /// The voters, or those that a joint configuration leads to.
+    pub(super) fn final_voters(&self) -> BTreeSet<MemberId> {
+        self.voters.last().cloned().unwrap_or_default()
+    }
 }
 
 /// The leader's view of replication.
-pub trait Replication {
-    /// Whether `member` is active and its log nearly complete.
-    fn is_caught_up(&self, member: MemberId) -> bool;
+pub trait Replication: Conditions {
     /// Whether the removed `member` has had time to learn of its removal, or is inactive.
     fn is_notified(&self, member: MemberId) -> bool;
 }
@@ -47,11 +55,10 @@ pub enum Step {
     LeaveJoint,
     AddLearner(MemberId, Vec<String>),
     UpdateUrls(MemberId, Vec<String>),
-    /// Transfer leadership to one of these voters.
+    /// Transfer leadership to one of these voters, of which there is at least one.
     TransferLeadership(BTreeSet<MemberId>),
-    /// Turn removed voters into learners, so that they still receive their removal.
-    DemoteVoters(BTreeSet<MemberId>),
-    PromoteLearners(BTreeSet<MemberId>),
+    /// Make these the voters. Former ones become learners, and so still receive their removal.
+    SetVoters(BTreeSet<MemberId>),
     RemoveLearners(BTreeSet<MemberId>),
 }
 
@@ -72,8 +79,7 @@ impl fmt::Display for Step {
             Self::TransferLeadership(ids) => {
                 write!(f, "transfer leadership to one of {}", all(ids))
             }
-            Self::DemoteVoters(ids) => write!(f, "demote {}", all(ids)),
-            Self::PromoteLearners(ids) => write!(f, "promote {}", all(ids)),
+            Self::SetVoters(ids) => write!(f, "set the voters to {}", all(ids)),
             Self::RemoveLearners(ids) => write!(f, "remove {}", all(ids)),
         }
     }
@@ -102,26 +108,23 @@ pub fn next(
         }
     }
 
-    let voters = raft.voters.first().cloned().unwrap_or_default();
-    let (leaving, staying): (BTreeSet<MemberId>, BTreeSet<MemberId>) =
-        voters.iter().copied().partition(|id| table.is_removed(*id));
-    // If no voter would stay, a new one has to be promoted first.
-    if !leaving.is_empty() && !staying.is_empty() {
-        return Some(if leaving.contains(&me) {
-            Step::TransferLeadership(staying)
-        } else {
-            Step::DemoteVoters(leaving)
-        });
+    let current = raft.final_voters();
+    let voters = Voters::of(table, &current, replication);
+    // If no voter can succeed a removed leader, a new one has to be promoted first.
+    if voters.leaving.contains(&me) {
+        let mut successors = voters.staying.clone();
+        successors.retain(|id| replication.condition(*id) == Condition::CaughtUp);
+        if !successors.is_empty() {
+            return Some(Step::TransferLeadership(successors));
+        }
+    } else if planted!(DemotionBeforePromotion) && !voters.leaving.is_empty() {
+        return Some(Step::SetVoters(voters.staying));
     }
 
-    let ready = |(id, member): (MemberId, &pb::Member)| {
-        let joins =
-            !voters.contains(&id) && !member.name.is_empty() && replication.is_caught_up(id);
-        joins.then_some(id)
-    };
-    let promoted: BTreeSet<MemberId> = table.voters().filter_map(ready).collect();
-    if !promoted.is_empty() {
-        return Some(Step::PromoteLearners(promoted));
+    // A configuration is in force once it is appended, so one that cannot commit cannot be undone.
+    let wanted = next_voters(&voters, me, replication);
+    if wanted != current && can_commit(&wanted, replication) {
+        return Some(Step::SetVoters(wanted));
     }
 
     // Raft sends a removed node nothing, so it stays until it has had the chance to learn of that.
@@ -129,6 +132,15 @@ pub fn next(
         .filter(|id| replication.is_notified(*id))
         .collect();
     (!removed.is_empty()).then_some(Step::RemoveLearners(removed))
+}
+
+fn next_voters(voters: &Voters, me: MemberId, members: &impl Conditions) -> BTreeSet<MemberId> {
+    let mut wanted = &voters.staying | &voters.ready;
+    if voters.leaving.contains(&me) || !voters.may_shrink_to(&wanted, members) {
+        let running = |id: &&MemberId| members.condition(**id) != Condition::Down;
+        wanted.extend(voters.leaving.iter().filter(running));
+    }
+    wanted
 }
 
 /// Removed members that are still learners in Raft's configuration.
@@ -157,10 +169,10 @@ mod tests {
     use super::*;
 
     /// `table`: `1 2- 3L` has a voter, one that has not started, and a learner; all others in
-    /// `raft` were removed. `raft`: `1 2 | 3` (voters | learners), `1 2 / 1 | 3` (joint). `ready`:
-    /// caught up, or notified of the removal.
+    /// `raft` were removed. `raft`: `1 2 | 3` (voters | learners), `1 2 / 1 | 3` (joint). `unwell`:
+    /// `2x 3~` has one that is down, and one that is behind. Member 1 leads.
     #[track_caller]
-    fn check(table: &str, raft: &str, ready: &[u64], expected: Option<Step>) {
+    fn check(table: &str, raft: &str, unwell: &str, expected: Option<Step>) {
         let raft = parse_raft(raft);
         let mut members = parse_table(table);
         let removed = raft.nodes.keys().filter(|id| members.get(**id).is_none());
@@ -169,24 +181,37 @@ mod tests {
             .collect::<Vec<_>>()
             .into_iter()
             .for_each(|id| members.restore_removed(id));
-        let ready = Ready(ready.iter().copied().map(MemberId).collect());
-        let step = next(&members, &raft, MemberId(1), &ready);
+
+        let step = next(&members, &raft, MemberId(1), &Unwell(unwell));
         assert_eq!(step, expected, "{table} on {raft:?}");
         if expected.is_some() {
             assert!(is_pending(&members, &raft), "{table} on {raft:?}");
         }
     }
 
-    struct Ready(BTreeSet<MemberId>);
+    struct Unwell<'a>(&'a str);
 
-    impl Replication for Ready {
-        fn is_caught_up(&self, member: MemberId) -> bool {
-            self.0.contains(&member)
+    impl Conditions for Unwell<'_> {
+        fn condition(&self, member: MemberId) -> Condition {
+            let has = |mark| self.0.contains(&format!("{}{mark}", member.0));
+            if has('x') {
+                Condition::Down
+            } else if has('~') {
+                Condition::Behind
+            } else {
+                Condition::CaughtUp
+            }
         }
+    }
 
+    impl Replication for Unwell<'_> {
         fn is_notified(&self, member: MemberId) -> bool {
-            self.0.contains(&member)
+            self.condition(member) == Condition::Down
         }
+    }
+
+    fn set_voters(text: &str) -> Option<Step> {
+        Some(Step::SetVoters(ids(text)))
     }
 
     fn urls(id: u64) -> Vec<String> {
@@ -235,89 +260,78 @@ mod tests {
 
     #[test]
     fn there_is_no_step_when_raft_matches_the_table() {
-        check("1 2 3", "1 2 3", &[], None);
-        check("1 2L", "1 | 2", &[2], None);
+        check("1 2 3", "1 2 3", "", None);
+        check("1 2L", "1 | 2", "", None);
         assert!(!is_pending(&parse_table("1 2L"), &parse_raft("1 | 2")));
     }
 
     #[test]
     fn a_new_voter_starts_as_a_learner() {
-        check(
-            "1 2-",
-            "1",
-            &[],
-            Some(Step::AddLearner(MemberId(2), urls(2))),
-        );
-        check("1 2-", "1 | 2", &[2], None);
-        check("1 2", "1 | 2", &[], None);
+        let added = Step::AddLearner(MemberId(2), urls(2));
+        check("1 2-", "1", "2x", Some(added));
+        check("1 2-", "1 | 2", "", None);
+        check("1 2", "1 | 2", "2~", None);
         assert!(
             is_pending(&parse_table("1 2"), &parse_raft("1 | 2")),
             "its promotion is pending"
         );
 
-        check("1 2", "1 | 2", &[2], Some(Step::PromoteLearners(ids("2"))));
-        check(
-            "1 2 3",
-            "1 | 2 3",
-            &[2, 3],
-            Some(Step::PromoteLearners(ids("2 3"))),
-        );
+        check("1 2", "1 | 2", "", set_voters("1 2"));
+        check("1 2 3", "1 | 2 3", "", set_voters("1 2 3"));
     }
 
     #[test]
     fn new_peer_urls_are_adopted() {
         let mut raft = parse_raft("1 2");
         raft.nodes.insert(MemberId(2), urls(9));
-        let step = next(
-            &parse_table("1 2"),
-            &raft,
-            MemberId(1),
-            &Ready(BTreeSet::new()),
-        );
+        let step = next(&parse_table("1 2"), &raft, MemberId(1), &Unwell(""));
         assert_eq!(step, Some(Step::UpdateUrls(MemberId(2), urls(2))));
     }
 
     #[test]
     fn a_removed_voter_is_demoted_before_it_is_removed() {
-        check("1 2", "1 2 3", &[], Some(Step::DemoteVoters(ids("3"))));
-        check("1 2", "1 2 | 3", &[], None);
-        check("1 2", "1 2 | 3", &[3], Some(Step::RemoveLearners(ids("3"))));
-        check("1", "1 | 2", &[2], Some(Step::RemoveLearners(ids("2"))));
+        check("1 2", "1 2 3", "", set_voters("1 2"));
+        check("1 2", "1 2 | 3", "", None);
+        check("1 2", "1 2 | 3", "3x", Some(Step::RemoveLearners(ids("3"))));
+        check("1", "1 | 2", "2x", Some(Step::RemoveLearners(ids("2"))));
     }
 
     #[test]
     fn a_removed_leader_transfers_leadership() {
-        check(
-            "2 3",
-            "1 2 3",
-            &[],
-            Some(Step::TransferLeadership(ids("2 3"))),
-        );
-        check("2", "1 2 3", &[], Some(Step::TransferLeadership(ids("2"))));
-        check("2-", "1 | 2", &[], None);
-        check("2", "1 | 2", &[2], Some(Step::PromoteLearners(ids("2"))));
-        check("2", "1 2", &[], Some(Step::TransferLeadership(ids("2"))));
+        let transfer = |to| Some(Step::TransferLeadership(ids(to)));
+        check("2 3", "1 2 3", "", transfer("2 3"));
+        check("2 3", "1 2 3", "2~", transfer("3"));
+        check("2", "1 2 3", "", transfer("2"));
+        check("2-", "1 | 2", "", None);
+        check("2", "1 | 2", "", set_voters("1 2"));
+        check("2", "1 2", "", transfer("2"));
     }
 
     #[test]
     fn a_joint_configuration_is_completed_first() {
-        check("1 2", "1 2 3 / 1 2", &[], Some(Step::LeaveJoint));
-        check("1 2 3", "1 / 1 2 | 3", &[3], Some(Step::LeaveJoint));
+        check("1 2", "1 2 3 / 1 2", "", Some(Step::LeaveJoint));
+        check("1 2 3", "1 / 1 2 | 3", "", Some(Step::LeaveJoint));
     }
 
     #[test]
-    fn demotion_comes_before_promotion() {
-        check(
-            "1 2 4",
-            "1 2 3 | 4",
-            &[4],
-            Some(Step::DemoteVoters(ids("3"))),
-        );
-        check(
-            "1 2 4",
-            "1 2 | 3 4",
-            &[4],
-            Some(Step::PromoteLearners(ids("4"))),
-        );
+    fn a_voter_and_its_replacement_change_places_in_one_step() {
+        check("1 3 4", "1 2 3 | 4", "", set_voters("1 3 4"));
+        check("1 3 4", "1 2 3 | 4", "3x", set_voters("1 3 4"));
+    }
+
+    #[test]
+    fn a_removed_voter_keeps_its_vote_while_the_quorum_needs_it() {
+        check("1 3", "1 2 3", "3x", None);
+        check("1 3", "1 2 3", "3~", None);
+        check("1 4 5", "1 2 3 4 5", "4x 5x", None);
+        check("1 4 5", "1 2 3 4 5", "3x 4x", set_voters("1 4 5"));
+    }
+
+    #[test]
+    fn only_a_dead_voter_is_demoted_while_a_new_one_catches_up() {
+        check("1 3 4-", "1 2 3 | 4", "4~", None);
+        check("1 3 4", "1 2 3 | 4", "4~", None);
+        check("1 3 4", "1 2 3 | 4", "2x 4~", set_voters("1 3"));
+        check("1 3 4-", "1 2 3 | 4", "4x", set_voters("1 3"));
     }
 }

@@ -3,10 +3,17 @@
 //! The leader runs these checks, because only it knows which members are active. Other errors, like
 //! unknown ids or URLs in use, are detected when the command is applied. etcd checks in the same
 //! order.
+//!
+//! In etcd, a new voter has its vote at once. Here it first catches up, and until then it is no
+//! help to a quorum, however well it responds.
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::MemberTable;
+use super::raft_config::Configuration;
+use super::voters::{Condition, Conditions, Voters, is_ready_to_vote};
 use crate::error::StoreError;
 use crate::ids::MemberId;
 
@@ -19,10 +26,8 @@ pub enum ConfChange {
     Promote(MemberId),
 }
 
-/// The leader's view of its members. The leader itself is active and stable.
-pub trait Health {
-    /// Responding now.
-    fn is_active(&self, member: MemberId) -> bool;
+/// The leader's view of its members. The leader itself is stable.
+pub trait Health: Conditions {
     /// Active for some seconds without interruption.
     fn is_stable(&self, member: MemberId) -> bool;
     /// The last index at which the member's log is known to match the leader's.
@@ -38,17 +43,19 @@ pub trait Health {
 /// With etcd's error.
 pub fn check(
     table: &MemberTable,
+    raft: &Configuration,
     change: ConfChange,
     strict: bool,
     health: &impl Health,
 ) -> Result<(), StoreError> {
+    let voters = Voters::of(table, &raft.final_voters(), health);
     match change {
         ConfChange::Add if strict => {
             ready_to_add(table)?;
-            quorum_is_stable(table, health)
+            quorum_is_stable(table, &voters, health)
         }
-        ConfChange::AddLearner if strict => quorum_is_stable(table, health),
-        ConfChange::Remove(id) if strict => remove(table, id, health),
+        ConfChange::AddLearner if strict => quorum_is_stable(table, &voters, health),
+        ConfChange::Remove(id) if strict => remove(table, &voters, id, health),
         ConfChange::Add | ConfChange::AddLearner | ConfChange::Remove(_) => Ok(()),
         ConfChange::Promote(id) => {
             in_sync(table, id, health)?;
@@ -105,27 +112,35 @@ fn ready_to_add(table: &MemberTable) -> Result<(), StoreError> {
 /// Whether the stable voters would still be a quorum if the new member voted but never started.
 /// etcd's rule since 3.7, which also applies to learners, because they are meant to be promoted.
 /// Earlier versions required all voters to be stable.
-fn quorum_is_stable(table: &MemberTable, health: &impl Health) -> Result<(), StoreError> {
-    let voters = table.voters().count();
+fn quorum_is_stable(
+    table: &MemberTable,
+    voters: &Voters,
+    health: &impl Health,
+) -> Result<(), StoreError> {
+    let listed = table.voters().count();
     let after = Count {
-        voters: voters + 1,
-        started: stable_voters(table, health),
+        voters: listed + 1,
+        started: count_healthy(&voters.staying, health),
     };
-    if voters == 1 || has_quorum(after) {
+    if listed == 1 || has_quorum(after) {
         Ok(())
     } else {
         Err(StoreError::UnhealthyCluster)
     }
 }
 
-fn stable_voters(table: &MemberTable, health: &impl Health) -> usize {
-    table
-        .voters()
-        .filter(|(id, _)| health.is_stable(*id))
-        .count()
+fn count_healthy(voters: &BTreeSet<MemberId>, health: &impl Health) -> usize {
+    let is_healthy =
+        |id: &&MemberId| health.is_stable(**id) && health.condition(**id) == Condition::CaughtUp;
+    voters.iter().filter(is_healthy).count()
 }
 
-fn remove(table: &MemberTable, id: MemberId, health: &impl Health) -> Result<(), StoreError> {
+fn remove(
+    table: &MemberTable,
+    voters: &Voters,
+    id: MemberId,
+    health: &impl Health,
+) -> Result<(), StoreError> {
     if table.is_learner(id) {
         return Ok(());
     }
@@ -133,31 +148,33 @@ fn remove(table: &MemberTable, id: MemberId, health: &impl Health) -> Result<(),
         return Err(StoreError::NotEnoughStartedMembers);
     }
 
-    // Removing an inactive voter does not weaken the quorum.
-    if !health.is_active(id) {
+    // The quorum does not rest on a member that is down, or has no vote yet.
+    if !voters.staying.contains(&id) || health.condition(id) == Condition::Down {
         return Ok(());
     }
 
-    let voters = table.voters().count();
-    // Without the removed one, the stable voters must be a quorum of those that remain.
-    if stable_voters(table, health) > (voters - 1) / 2 + 1 {
+    let mut remaining = voters.staying.clone();
+    remaining.remove(&id);
+    if voters.may_shrink_to(&remaining, health)
+        && count_healthy(&remaining, health) > remaining.len() / 2
+    {
         Ok(())
     } else {
         Err(StoreError::UnhealthyCluster)
     }
 }
 
-/// A learner can be promoted once it has 90 % of the log. Raft counts its vote only after it has
-/// caught up.
+/// etcd promotes a learner that has 90 % of the log. Here it must also be able to vote at once.
 fn in_sync(table: &MemberTable, id: MemberId, health: &impl Health) -> Result<(), StoreError> {
     match table.get(id) {
         None => Err(StoreError::MemberNotFound),
         Some(member) if !member.is_learner => Err(StoreError::MemberNotLearner),
         Some(_) => {
-            if health.matched(id).unwrap_or(0) * 10 < health.last_index() * 9 {
-                Err(StoreError::LearnerNotReady)
-            } else {
+            let has_most = health.matched(id).unwrap_or(0) * 10 >= health.last_index() * 9;
+            if has_most && is_ready_to_vote(table, id, health) {
                 Ok(())
+            } else {
+                Err(StoreError::LearnerNotReady)
             }
         }
     }
@@ -171,50 +188,64 @@ mod tests {
 
     use super::*;
 
-    /// `1 2! 3- 4L 5x`: a stable voter, an active but not stable one, one that has not started, a
-    /// learner, an inactive voter.
-    fn cluster(text: &str) -> (MemberTable, Known) {
-        let (mut table, mut known) = (MemberTable::default(), Known::default());
-        for word in text.split_whitespace() {
-            let digits = word.trim_end_matches(|c: char| !c.is_ascii_digit());
-            let (id, mark) = (MemberId(digits.parse().unwrap()), &word[digits.len()..]);
-            let name = if mark.contains('-') { "" } else { "n" };
-            let is_learner = mark.contains('L');
-            table.restore(pb::Member {
-                id: id.0,
-                name: name.to_owned(),
-                is_learner,
-                ..pb::Member::default()
-            });
-            let activity = if mark.contains(['-', 'x']) {
-                0
-            } else {
-                2 - u8::from(mark.contains('!'))
+    /// The marks of each member. Without any, it is a stable voter that has caught up.
+    ///
+    /// `!` is not stable, `x` is down, `~` is behind, and `%` has 89.9 % of the log. `L` is a
+    /// learner, `J` has no vote in Raft yet, and `-` has not started.
+    struct Marks(BTreeMap<MemberId, String>);
+
+    impl Marks {
+        fn parse(text: &str) -> Self {
+            let member = |word: &str| {
+                let (id, marks) = word.split_at(1);
+                (MemberId(id.parse().unwrap()), marks.to_owned())
             };
-            known.activity.insert(id, activity);
-        }
-        (table, known)
-    }
-
-    #[derive(Default)]
-    struct Known {
-        activity: BTreeMap<MemberId, u8>,
-        matched: BTreeMap<MemberId, u64>,
-    }
-
-    impl Health for Known {
-        fn is_active(&self, member: MemberId) -> bool {
-            self.activity
-                .get(&member)
-                .is_some_and(|activity| *activity > 0)
+            Self(text.split_whitespace().map(member).collect())
         }
 
+        fn has(&self, member: MemberId, any_of: &[char]) -> bool {
+            self.0[&member].contains(any_of)
+        }
+
+        fn check(&self, change: ConfChange, strict: bool) -> Result<(), StoreError> {
+            let mut table = MemberTable::default();
+            for id in self.0.keys() {
+                table.restore(pb::Member {
+                    id: id.0,
+                    name: if self.has(*id, &['-']) { "" } else { "n" }.to_owned(),
+                    is_learner: self.has(*id, &['L']),
+                    ..pb::Member::default()
+                });
+            }
+
+            let ids = self.0.keys().copied();
+            let raft = Configuration {
+                voters: vec![ids.filter(|id| !self.has(*id, &['L', 'J'])).collect()],
+                ..Configuration::default()
+            };
+            super::check(&table, &raft, change, strict, self)
+        }
+    }
+
+    impl Conditions for Marks {
+        fn condition(&self, member: MemberId) -> Condition {
+            if self.has(member, &['x', '-']) {
+                Condition::Down
+            } else if self.has(member, &['~']) {
+                Condition::Behind
+            } else {
+                Condition::CaughtUp
+            }
+        }
+    }
+
+    impl Health for Marks {
         fn is_stable(&self, member: MemberId) -> bool {
-            self.activity.get(&member) == Some(&2)
+            !self.has(member, &['x', '-', '!'])
         }
 
         fn matched(&self, member: MemberId) -> Option<u64> {
-            self.matched.get(&member).copied()
+            Some(if self.has(member, &['%']) { 899 } else { 900 })
         }
 
         fn last_index(&self) -> u64 {
@@ -224,19 +255,19 @@ mod tests {
 
     #[track_caller]
     fn check(members: &str, change: ConfChange, expected: Result<(), StoreError>) {
-        let (table, known) = cluster(members);
+        let marks = Marks::parse(members);
         assert_eq!(
-            super::check(&table, change, true, &known),
+            marks.check(change, true),
             expected,
             "{change:?} of {members:?}"
         );
-        if !matches!(change, ConfChange::Promote(_)) {
-            assert_eq!(
-                super::check(&table, change, false, &known),
-                Ok(()),
-                "not strict: {change:?} of {members:?}"
-            );
-        }
+
+        let is_always_checked = matches!(change, ConfChange::Promote(_)) && expected != NOT_ENOUGH;
+        assert_eq!(
+            marks.check(change, false),
+            if is_always_checked { expected } else { Ok(()) },
+            "not strict: {change:?} of {members:?}"
+        );
     }
 
     const NOT_ENOUGH: Result<(), StoreError> = Err(StoreError::NotEnoughStartedMembers);
@@ -284,23 +315,36 @@ mod tests {
     }
 
     #[test]
+    fn only_voters_of_raft_that_have_caught_up_count_as_healthy() {
+        let remove = |id| ConfChange::Remove(MemberId(id));
+        check("1 2 3x 4J~", remove(2), UNHEALTHY);
+        check("1 2 3x 4J", remove(2), UNHEALTHY);
+        check("1 2 3x 4", remove(2), Ok(()));
+        check("1 2 3~", remove(2), UNHEALTHY);
+        check("1 2 3~", remove(3), Ok(()));
+        check("1 2 3x 4J~", ConfChange::Add, UNHEALTHY);
+        check("1 2 3~", ConfChange::AddLearner, UNHEALTHY);
+    }
+
+    #[test]
+    fn a_voter_that_runs_is_not_removed_while_a_new_one_catches_up() {
+        let remove = |id| ConfChange::Remove(MemberId(id));
+        check("1 2 3 4J~", remove(2), UNHEALTHY);
+        check("1 2 3x 4J~", remove(3), Ok(()));
+        check("1 2 3x 4J~", remove(4), Ok(()));
+        check("1 2 3 4J-", remove(2), Ok(()));
+        check("1 2 3 4L~", remove(2), Ok(()));
+    }
+
+    #[test]
     fn a_learner_can_be_promoted_once_it_is_in_sync() {
         let promote = |id| ConfChange::Promote(MemberId(id));
         check("1 2", promote(9), Err(StoreError::MemberNotFound));
         check("1 2", promote(2), Err(StoreError::MemberNotLearner));
-        check("1 2L", promote(2), Err(StoreError::LearnerNotReady));
-        let (table, mut known) = cluster("1 2L");
-        known.matched.insert(MemberId(2), 899);
-        assert_eq!(
-            super::check(&table, promote(2), false, &known),
-            Err(StoreError::LearnerNotReady)
-        );
-
-        known.matched.insert(MemberId(2), 900);
-        assert_eq!(super::check(&table, promote(2), true, &known), Ok(()));
-        let (table, _) = cluster("1 2- 3- 4L");
-        known.matched.insert(MemberId(4), 1000);
-        assert_eq!(super::check(&table, promote(4), true, &known), NOT_ENOUGH);
-        assert_eq!(super::check(&table, promote(4), false, &known), Ok(()));
+        for members in ["1 2L%", "1 2L~", "1 2Lx", "1 2L-"] {
+            check(members, promote(2), Err(StoreError::LearnerNotReady));
+        }
+        check("1 2L", promote(2), Ok(()));
+        check("1 2- 3- 4L", promote(4), NOT_ENOUGH);
     }
 }

@@ -20,7 +20,7 @@ use crate::error::StoreError;
 use crate::ids::{MemberId, member_id};
 use crate::io::clock::unix_seconds;
 use crate::io::time::{Instant, timeout_at};
-use crate::limits::{MEMBER_SILENT, READ_INDEX_TIMEOUT};
+use crate::limits::READ_INDEX_TIMEOUT;
 use crate::transport::{Kind, Lane};
 
 pub(super) struct MembershipChanges {
@@ -79,26 +79,24 @@ impl MembershipChanges {
             .await?;
 
         // A timeout is no failure: the member is in the table, and Raft follows later.
-        self.await_configuration(|raft| raft.nodes.contains_key(&id))
+        let _ = self
+            .await_configuration(|raft| raft.nodes.contains_key(&id))
             .await;
         Ok(member)
     }
 
     pub(super) async fn remove_member(&self, id: MemberId) -> Result<(), StoreError> {
         self.check_with_leader(ConfChange::Remove(id)).await?;
-        self.proposer
-            .propose(&Command::MemberRemove(pb::MemberRemoveRequest { id: id.0 }))
-            .await?;
+        let removal = Command::MemberRemove(pb::MemberRemoveRequest { id: id.0 });
+        let removed = self.proposer.propose(&removal).await.map(drop);
 
-        // The operator stops the member next, so it must no longer count for the quorum.
-        if self
-            .await_configuration(|raft| !raft.is_joint() && !raft.is_voter(id))
-            .await
-        {
-            Ok(())
-        } else {
-            Err(StoreError::Timeout)
+        // The operator stops the member next, so it must no longer count for the quorum. To one who
+        // repeats a removal that has timed out, `MemberNotFound` means the same.
+        if matches!(removed, Ok(()) | Err(StoreError::MemberNotFound)) {
+            self.await_configuration(|raft| !raft.is_joint() && !raft.is_voter(id))
+                .await?;
         }
+        removed
     }
 
     pub(super) async fn update_member(
@@ -114,7 +112,10 @@ impl MembershipChanges {
         self.proposer
             .propose(&Command::MemberChange(change))
             .await?;
-        self.await_configuration(|raft| raft.nodes.get(&id) == Some(&peer_urls))
+
+        // As for a new member, a timeout is no failure.
+        let _ = self
+            .await_configuration(|raft| raft.nodes.get(&id) == Some(&peer_urls))
             .await;
         Ok(())
     }
@@ -129,27 +130,35 @@ impl MembershipChanges {
         self.proposer
             .propose(&Command::MemberChange(change))
             .await?;
+
+        // The operator relies on its vote next.
         self.await_configuration(|raft| !raft.is_joint() && raft.is_voter(id))
-            .await;
-        Ok(())
+            .await
     }
 
-    /// Waits until Raft's configuration is as `wanted`; false on timeout. The leader keeps working
-    /// on it in any case.
-    async fn await_configuration(&self, wanted: impl Fn(&Configuration) -> bool) -> bool {
+    /// Waits until Raft's configuration is as `wanted`. The leader keeps working on it after a
+    /// timeout.
+    async fn await_configuration(
+        &self,
+        wanted: impl Fn(&Configuration) -> bool,
+    ) -> Result<(), StoreError> {
         let deadline = self.replica.deadline();
         let mut changes = self.replica.raft.changes();
         loop {
             if wanted(&configuration(
                 self.replica.raft.state().committed_membership.membership(),
             )) {
-                return true;
+                return Ok(());
             }
 
             tokio::select! {
                 biased;
-                changed = timeout_at(deadline, changes.changed()) => if !matches!(changed, Ok(Ok(()))) { return false },
-                () = self.replica.stop.cancelled() => return false,
+                changed = timeout_at(deadline, changes.changed()) => match changed {
+                    Ok(Ok(())) => {}
+                    Ok(Err(_)) => return Err(StoreError::Stopped),
+                    Err(_) => return Err(StoreError::Timeout),
+                },
+                () = self.replica.stop.cancelled() => return Err(StoreError::Stopped),
             }
         }
     }
@@ -202,10 +211,9 @@ impl MembershipChanges {
     /// know who is healthy.
     fn check_change(&self, change: ConfChange, strict: bool) -> Option<Result<(), StoreError>> {
         let view = self.reconfiguration.view()?;
-        let verdict = reconfig_check::check(&self.replica.reader.members(), change, strict, &view);
-        let is_new = view.led_for() < self.replica.links.stretch(MEMBER_SILENT);
-        match verdict {
-            Err(StoreError::UnhealthyCluster | StoreError::LearnerNotReady) if is_new => None,
+        let table = self.replica.reader.members();
+        match reconfig_check::check(&table, &view.raft, change, strict, &view) {
+            Err(StoreError::UnhealthyCluster | StoreError::LearnerNotReady) if view.is_new => None,
             verdict => Some(verdict),
         }
     }

@@ -16,22 +16,22 @@ use super::transfer::transfer_leadership;
 use crate::cluster::Address;
 use crate::cluster::activity::{Activity, Contact};
 use crate::cluster::raft_config::{self, Configuration, Replication, Step};
+use crate::cluster::recent_commits::RecentCommits;
 use crate::cluster::reconfig_check::Health;
+use crate::cluster::voters::{Condition, Conditions};
 use crate::consensus::raft::RaftError;
 use crate::consensus::types::{LogId, Membership, MembershipChange};
 use crate::error::StoreError;
 use crate::ids::MemberId;
 use crate::io::time::{sleep, timeout};
 use crate::limits::{
-    ACTIVITY_INTERVAL, DISMISS_GRACE, PROMOTE_LAG_ENTRIES, RECONFIGURE_INTERVAL,
+    ACTIVITY_INTERVAL, CAUGHT_UP_LAG, DISMISS_GRACE, MEMBER_SILENT, RECONFIGURE_INTERVAL,
     RECONFIGURE_TIMEOUT,
 };
 
 /// Why a step was not taken. It is planned and tried again.
 #[derive(Debug, thiserror::Error)]
 enum StepError {
-    #[error("no remaining voter is active")]
-    NoSuccessor,
     #[error(transparent)]
     Transfer(#[from] StoreError),
     #[error(transparent)]
@@ -43,9 +43,13 @@ pub(super) struct View {
     me: MemberId,
     now: Duration,
     last_index: u64,
+    /// The index up to which a member that has caught up has the log.
+    due_index: u64,
     matched: BTreeMap<MemberId, u64>,
     activity: Activity,
-    raft: Configuration,
+    /// This member has not led for long enough to have heard from all that run.
+    pub(super) is_new: bool,
+    pub(super) raft: Configuration,
     /// Log id of `raft`: a step is applied only to the configuration for which it was planned.
     configured: Option<LogId>,
     /// An earlier change is not committed yet.
@@ -74,35 +78,48 @@ impl View {
             )
         });
 
+        let committed = replica.raft.committed().unwrap_or(0);
+        let lag_max = replica.links.stretch(CAUGHT_UP_LAG);
+        let silence_max = replica.links.stretch(MEMBER_SILENT);
+
         let mut state = observed.lock();
         state.activity.observe(now, heard);
         Some(Self {
             me: replica.config.id,
             now,
             last_index: raft.last_index,
+            due_index: state.commits.observe(now, committed, lag_max),
             matched: raft
                 .followers
                 .iter()
                 .filter_map(|(id, follower)| Some((*id, follower.matched?)))
                 .collect(),
             activity: state.activity.clone(),
+            is_new: state.activity.led_for(now) < silence_max,
             raft: configuration(raft.membership.membership()),
             configured: *raft.membership.log_id(),
             is_changing: !raft.is_membership_committed,
             removed_since: state.removed_since.clone(),
         })
     }
+}
 
-    pub(super) fn led_for(&self) -> Duration {
-        self.activity.led_for(self.now)
+impl Conditions for View {
+    fn condition(&self, member: MemberId) -> Condition {
+        if member == self.me {
+            return Condition::CaughtUp;
+        }
+
+        let has_log = self.matched(member) >= Some(self.due_index);
+        match self.activity.is_active(member) {
+            true if has_log => Condition::CaughtUp,
+            false if !self.is_new => Condition::Down,
+            _ => Condition::Behind,
+        }
     }
 }
 
 impl Health for View {
-    fn is_active(&self, member: MemberId) -> bool {
-        member == self.me || self.activity.is_active(member)
-    }
-
     fn is_stable(&self, member: MemberId) -> bool {
         member == self.me || self.activity.is_stable(member, self.now)
     }
@@ -117,12 +134,6 @@ impl Health for View {
 }
 
 impl Replication for View {
-    fn is_caught_up(&self, member: MemberId) -> bool {
-        let matched = self.matched.get(&member);
-        self.activity.is_active(member)
-            && matched.is_some_and(|at| at + PROMOTE_LAG_ENTRIES >= self.last_index)
-    }
-
     fn is_notified(&self, member: MemberId) -> bool {
         let since = self.removed_since.get(&member).copied().unwrap_or(self.now);
         !self.activity.is_active(member) || self.now.saturating_sub(since) >= DISMISS_GRACE
@@ -143,6 +154,7 @@ pub(super) fn configuration(membership: &Membership) -> Configuration {
 #[derive(Default)]
 struct Observed {
     activity: Activity,
+    commits: RecentCommits,
     /// When removed members lost their vote.
     removed_since: BTreeMap<MemberId, Duration>,
     /// The last step, so that a retry is not logged again.
@@ -270,18 +282,12 @@ impl Reconfiguration {
             Step::UpdateUrls(id, urls) => {
                 MembershipChange::SetNodes(BTreeMap::from([(id, address(urls))]))
             }
-            Step::DemoteVoters(ids) => MembershipChange::RemoveVoters(ids),
-            Step::PromoteLearners(ids) => MembershipChange::AddVoterIds(ids),
+            Step::SetVoters(ids) => MembershipChange::ReplaceAllVoters(ids),
             Step::RemoveLearners(ids) => MembershipChange::RemoveNodes(ids),
-            Step::TransferLeadership(staying) => {
-                let active = staying
-                    .into_iter()
-                    .filter(|id| view.activity.is_active(*id));
+            Step::TransferLeadership(successors) => {
                 // The longest log needs the least catching up before it can be elected.
-                let to = active
-                    .max_by_key(|id| view.matched.get(id))
-                    .ok_or(StepError::NoSuccessor)?;
-                return transfer_leadership(&self.replica, Some(to))
+                let to = successors.into_iter().max_by_key(|id| view.matched(*id));
+                return transfer_leadership(&self.replica, to)
                     .await
                     .map_err(StepError::from);
             }

@@ -62,6 +62,7 @@ listed! {
         EveryWriteAdmitted,
         ReceiptsNotSent,
         LaggardHoldsLog,
+        DemotionBeforePromotion,
     }
 }
 

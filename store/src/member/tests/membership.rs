@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Cluster, free_ports, get, put, run, within};
 use crate::cluster::MembershipOptions;
-use crate::cluster::reconfig_check::Health;
+use crate::cluster::voters::{Condition, Conditions};
 use crate::engine;
 use crate::error::StoreError;
 use crate::ids::{ClusterId, MemberId};
@@ -552,7 +552,7 @@ fn strict_checks_reject_changes_that_endanger_the_quorum() {
                 .parts
                 .reconfiguration
                 .view()
-                .is_some_and(|view| !view.is_active(down))
+                .is_some_and(|view| view.condition(down) == Condition::Down)
         })
         .await;
         assert_eq!(
