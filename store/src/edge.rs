@@ -60,7 +60,7 @@ use self::offloading::Offloading;
 pub use self::surface::Surface;
 pub use self::typed::typed_txn;
 use self::watch::WatchServer;
-use crate::error::StoreError;
+use crate::error::{StoreError, WriteError};
 use crate::limits;
 use crate::member::Member;
 pub use crate::version::{ETCD_VERSION, STORAGE_VERSION, version_json};
@@ -240,10 +240,11 @@ impl Edge {
         }
     }
 
-    /// Refuses requests on learners and on quarantined members.
-    fn refuse_limited(&self) -> Result<(), StoreError> {
-        self.refuse_learner()?;
-        self.refuse_quarantined()
+    /// Refuses requests on learners and on quarantined members, before anything is proposed.
+    fn refuse_limited(&self) -> Result<(), WriteError> {
+        self.refuse_learner()
+            .and_then(|()| self.refuse_quarantined())
+            .map_err(WriteError::NotApplied)
     }
 
     /// A member whose data differs from the majority's must not serve it.
