@@ -37,6 +37,7 @@ mod gray_tests;
 mod images;
 mod lease_tests;
 mod lock_tests;
+mod membership_tests;
 mod network;
 mod operator;
 mod overload;
@@ -47,6 +48,7 @@ mod progress;
 mod recall_tests;
 mod regrants;
 mod renewals;
+mod replacement;
 mod round_trip_tests;
 mod snapshot_tests;
 mod stories;
@@ -115,6 +117,11 @@ async fn story(plan: Plan, history: clients::Record, bids: contenders::Bids) {
         && let Err(complaint) = progress::check(&cluster, &history, lasting).await
     {
         return timeline::fail(format!("{lasting:?}: {complaint}"));
+    }
+
+    if cluster.plan.changes_members && cluster.plan.workload == Workload::Keys {
+        let replacement = replacement::Replacement::draw(&cluster.plan);
+        replacement.check(&cluster).await;
     }
 
     let last_requests = match cluster.plan.workload {

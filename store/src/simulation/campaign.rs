@@ -42,6 +42,8 @@ const RARE_PATHS: &[&str] = &[
     "log damaged",
     "log lost",
     "member removed",
+    "member replaced during an outage",
+    "members swapped",
     "power lost with unsynced writes",
     "quorum regained in the same term",
     "recovered from the rollback",

@@ -114,8 +114,8 @@ impl Cluster {
             .gates
             .0
             .insert("LeaseCheckpoint", self.plan.checkpoints_leases);
-        // Otherwise changes are refused for as long as the faults last.
-        config.membership.strict_reconfig_check = false;
+        // The check refuses most changes for as long as the faults last.
+        config.membership.strict_reconfig_check = self.plan.changes_members && self.plan.is_strict;
 
         let machine = Rc::new(Machine {
             number,

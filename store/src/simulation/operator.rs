@@ -1,8 +1,7 @@
-//! Changes the membership and damages files while the faults go on, one thing at a time, as a
-//! careful person would.
+//! Changes the membership and damages files while the faults go on.
 //!
-//! A second change or a second damaged disk could cost the quorum for good, which no store
-//! survives.
+//! Changes may overlap. A disk is damaged only between them, and one at a time: a second one could
+//! cost the quorum for good, which no store survives.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -38,6 +37,8 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
                 2 => roll_back(&cluster, &machine).await,
                 _ => lose_log(&cluster, &machine).await,
             }
+        } else if size < 5 && one_in(3) {
+            swap(&cluster, &machine).await;
         } else if size == 3 || (size == 4 && one_in(2)) {
             add(&cluster).await;
         } else {
@@ -85,7 +86,7 @@ async fn find(member: &Member, machine: usize) -> Option<pb::Member> {
 }
 
 /// Adds a member to the table, and starts its machine.
-async fn join(cluster: &Rc<Cluster>, is_learner: bool) -> (MemberId, Rc<Machine>) {
+pub(super) async fn join(cluster: &Rc<Cluster>, is_learner: bool) -> (MemberId, Rc<Machine>) {
     let number = cluster.next_number();
     note(format_args!(
         "adding m{number}{}",
@@ -125,6 +126,12 @@ pub(super) async fn add(cluster: &Rc<Cluster>) {
         machine.process().kill();
     }
 
+    await_vote(cluster, id, &machine).await;
+}
+
+/// Promotes the new member if it is a learner, and waits until it votes in Raft.
+pub(super) async fn await_vote(cluster: &Cluster, id: MemberId, machine: &Machine) {
+    let number = machine.number;
     until(cluster, move |member| async move {
         let found = find(&member, number).await?;
         if found.is_learner {
@@ -136,30 +143,47 @@ pub(super) async fn add(cluster: &Rc<Cluster>) {
     count("member added");
 }
 
-async fn remove(cluster: &Cluster, machine: &Machine) {
-    let number = machine.number;
-    note(format_args!("removing m{number}"));
-    let id = MemberId(
-        until(
-            cluster,
-            move |member| async move { find(&member, number).await },
-        )
-        .await
-        .id,
-    );
+/// Promotes a learner and removes `old` at the same time.
+async fn swap(cluster: &Rc<Cluster>, old: &Machine) {
+    let (id, new) = join(cluster, true).await;
+    // Until it has started, its flags must match the list of members.
+    await_founders(cluster).await;
 
+    futures::future::join(await_vote(cluster, id, &new), remove(cluster, old)).await;
+    count("members swapped");
+}
+
+async fn remove(cluster: &Cluster, machine: &Machine) {
+    remove_by_id(cluster, id_of(cluster, machine).await, machine).await;
+}
+
+pub(super) async fn id_of(cluster: &Cluster, machine: &Machine) -> MemberId {
+    let number = machine.number;
+    let found = until(
+        cluster,
+        move |member| async move { find(&member, number).await },
+    );
+    MemberId(found.await.id)
+}
+
+/// Also succeeds if the member is removed already.
+pub(super) async fn remove_by_id(cluster: &Cluster, id: MemberId, machine: &Machine) {
+    note(format_args!("removing m{}", machine.number));
     until(cluster, move |member| async move {
-        let removed = member.remove_member(id).await;
         // `MemberNotFound`: an earlier attempt may have succeeded without an answer.
-        (matches!(removed, Ok(()) | Err(StoreError::MemberNotFound))
-            && !member.voters().contains(&id))
-        .then_some(())
+        let removed = member.remove_member(id).await;
+        matches!(removed, Ok(()) | Err(StoreError::MemberNotFound)).then_some(())
     })
     .await;
 
+    retire(machine);
+    count("member removed");
+}
+
+/// Switches the machine off for good.
+pub(super) fn retire(machine: &Machine) {
     machine.is_retired.set(true);
     machine.process().kill();
-    count("member removed");
 }
 
 /// Flips a bit near the start of each file whose name ends with `suffix`, while the member is down.
@@ -271,14 +295,7 @@ pub(super) async fn lose_log_during_removal(cluster: &Rc<Cluster>) -> bool {
     let lost = &followers[0];
     let other = &followers[1];
     let number = followers[0].number;
-    let id = MemberId(
-        until(
-            cluster,
-            move |member| async move { find(&member, number).await },
-        )
-        .await
-        .id,
-    );
+    let id = id_of(cluster, lost).await;
 
     let removal = async {
         lost.is_damaged.set(true);

@@ -47,6 +47,8 @@ pub(super) struct Plan {
     /// The longest time between the starts of two faults.
     pub(super) calm: Duration,
     pub(super) changes_members: bool,
+    /// Whether those changes must pass `--strict-reconfig-check`.
+    pub(super) is_strict: bool,
     pub(super) damages_files: bool,
     pub(super) checkpoints_leases: bool,
     pub(super) timing: Timing,
@@ -79,6 +81,7 @@ impl Plan {
             faults,
             calm: Duration::from_millis(900 * tempo),
             changes_members: any(&[0, 0, 1]) == 1,
+            is_strict: seed % 4 >= 2,
             damages_files: any(&[0, 0, 0, 1]) == 1,
             checkpoints_leases: seed.is_multiple_of(2),
             timing: slowed(any(&[1, 1, 3]) as u32),
