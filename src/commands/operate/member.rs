@@ -9,6 +9,7 @@ use kontiki_admin::text::print;
 use kontiki_admin::{local, net};
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
+use kontiki_store::error::StoreError;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
@@ -16,7 +17,8 @@ use crate::commands::inspect::status::report::{Member, Quorum};
 use crate::commands::inspect::status::survey::Access;
 use crate::commands::inspect::status::{Format, text, volumes};
 
-/// The store refuses a removal until the other members have been in contact for some seconds.
+/// The store refuses a removal until the other members have caught up, and have been in contact for
+/// some seconds.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const UNLABEL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -131,6 +133,19 @@ pub fn plan(members: &[Member], member: &Member) -> Result<String> {
         );
     }
 
+    // A server gets its name once it has the log. The store would refuse too, but only after the
+    // caller has changed the Node.
+    let is_catching_up = |other: &&Member| other.is_up && other.name.is_empty();
+    if member.is_voter
+        && member.is_up
+        && let Some(new) = members.iter().find(is_catching_up)
+    {
+        let new = new.label();
+        bail!(
+            "cannot remove {name} while the new server {new} catches up: wait until it has a name, or run `kontiki member remove {new}`"
+        );
+    }
+
     Ok(kontiki_rules::text::escaped(&format!(
         "Server {name} at {} leaves the cluster for good, and its copy of the data becomes useless. \
          Servers left: {voters}, of which {} may fail.",
@@ -158,12 +173,25 @@ pub async fn remove(server: &local::Server, member: &Member) -> Result<()> {
             {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            Err(status) => bail!(
-                "cannot remove {}: {}; see `kontiki status`",
-                member.label(),
-                status.message()
-            ),
+            Err(status) => bail!(failure(member.label(), &status)),
         }
+    }
+}
+
+fn failure(name: &str, status: &tonic::Status) -> String {
+    let why = status.message();
+    if why == StoreError::UnhealthyCluster.to_string() {
+        format!(
+            "cannot remove {name} while another server catches up, or is in contact only at times: \
+             try again when `kontiki status` shows no learner and no lag"
+        )
+    } else if status.code() == tonic::Code::Unavailable {
+        format!(
+            "the removal of {name} is not confirmed ({why}), and the quorum may still need it: \
+             keep it running, and see `kontiki status`"
+        )
+    } else {
+        format!("cannot remove {name}: {why}; see `kontiki status`")
     }
 }
 
@@ -190,11 +218,16 @@ mod tests {
     use super::*;
     use crate::commands::inspect::status::report::MemberState;
 
-    /// A capital letter is the leader, `-` marks a server that is down, and `~` one that stalls.
+    /// A capital letter is the leader. `-` marks a server that is down, `~` one that stalls, and
+    /// `?` a new one that catches up.
     fn removal(servers: &str, name: &str) -> String {
         let member = |word: &str| Member {
-            name: word[..1].to_lowercase(),
-            id: String::new(),
+            name: if word.ends_with('?') {
+                String::new()
+            } else {
+                word[..1].to_lowercase()
+            },
+            id: word[..1].to_lowercase(),
             peer_urls: vec!["https://x".to_owned()],
             state: if word.starts_with(char::is_uppercase) {
                 MemberState::Leader
@@ -203,7 +236,7 @@ mod tests {
             },
             is_followed: false,
             silence: None,
-            is_voter: true,
+            is_voter: !word.ends_with('?'),
             is_up: !word.ends_with('-'),
             is_stalled: word.ends_with('~'),
             lag: None,
@@ -226,6 +259,10 @@ mod tests {
             ("A b c-", "c", "Servers left: 2, of which 0 may fail"),
             ("A b c d", "a", "Servers left: 3, of which 1 may fail"),
             ("A b c-", "b", "run `kontiki member remove c`"),
+            ("A b c- d?", "b", "run `kontiki member remove c`"),
+            ("A b c d?", "b", "while the new server d catches up"),
+            ("A b c- d?", "c", "Servers left: 2, of which 0 may fail"),
+            ("A b c d?", "d", "Servers left: 3, of which 1 may fail"),
             ("A b- c-", "b", "run `kontiki recover`"),
             ("A b c~", "c", "Servers left: 2, of which 0 may fail"),
             ("A b c~", "b", "since c stalls"),
@@ -239,5 +276,14 @@ mod tests {
                 removal(servers, name)
             );
         }
+    }
+
+    #[test]
+    fn a_removal_that_may_be_pending_is_told_from_a_refusal() {
+        let told = |error: StoreError| failure("b", &error.into());
+
+        assert!(told(StoreError::UnhealthyCluster).contains("while another server catches up"));
+        assert!(told(StoreError::Timeout).contains("keep it running"));
+        assert!(told(StoreError::NotEnoughStartedMembers).starts_with("cannot remove b: "));
     }
 }
