@@ -136,6 +136,11 @@ echo "power loss, simulated by kontiki bench" > "/sys/fs/ext4/${device##*/}/trig
 exec umount "$0""#;
 
 pub(crate) fn run(command: &mut Command) -> Result<()> {
+    output(command).map(drop)
+}
+
+/// Like [`run`], but returns what the command has printed.
+pub(crate) fn output(command: &mut Command) -> Result<Vec<u8>> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command
         .output()
@@ -145,7 +150,7 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
         "{program}: {}",
         String::from_utf8_lossy(&output.stderr).trim()
     );
-    Ok(())
+    Ok(output.stdout)
 }
 
 // xtask: needs e2fsprogs

@@ -5,6 +5,8 @@
 //! The namespaces have no names and no route to the host's network, so addresses cannot collide,
 //! and they disappear with their processes and descriptors, however the benchmark ends.
 
+pub(crate) mod throttle;
+
 use std::fs::File;
 use std::io;
 use std::net::Ipv4Addr;

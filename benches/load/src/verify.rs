@@ -14,6 +14,7 @@ mod clients;
 mod episode;
 mod faults;
 mod leaders;
+mod overload;
 mod recording;
 mod round;
 mod running;

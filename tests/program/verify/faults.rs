@@ -118,6 +118,45 @@ fn resets_leave_writes_of_unknown_outcome() {
     assert!(unknown["value"].as_f64() > Some(0.0), "{unknown}");
 }
 
+#[test]
+fn the_store_recovers_from_a_slow_link() {
+    for fault in ["throttle", "burst"] {
+        let verified = verify(&[&format!("--faults={fault}")]);
+
+        assert!(verified.has_passed, "{}", verified.printed);
+        assert!(
+            verified.printed.contains("faults: 1,"),
+            "{}",
+            verified.printed
+        );
+    }
+}
+
+#[test]
+fn a_store_that_takes_no_write_after_a_burst_fails() {
+    // With this seed, each write of the burst exceeds the quota, and nobody disarms the alarm.
+    let small = Wrapper::new("", "--quota-backend-bytes=500000");
+    let verified = verify(&[&small.flag(), "--faults=burst"]);
+    let printed = &verified.printed;
+
+    assert_eq!(verified.anomalies(), ["no-recovery"], "{printed}");
+    assert!(printed.contains("after a burst of 24 writes"), "{printed}");
+    assert!(printed.contains("the cluster takes no write"), "{printed}");
+}
+
+#[test]
+fn a_burst_that_the_store_never_sees_does_not_count() {
+    let saved = tempfile::tempdir().unwrap();
+    let save = format!("--save={}", saved.path().display());
+    let choosy = Wrapper::new("", "--max-request-bytes=4096");
+    let verified = verify(&[&choosy.flag(), "--faults=burst", &save]);
+    let printed = &verified.printed;
+
+    assert_eq!(verified.anomalies(), ["missed-fault"], "{printed}");
+    assert!(printed.contains("faults: 0,"), "{printed}");
+    super::verify(saved.path(), &["--check=."]).assert(1, "anomaly missed-fault");
+}
+
 // xtask: guard
 #[test]
 fn only_a_power_loss_shows_that_a_store_does_not_sync() {

@@ -7,10 +7,12 @@ use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::faults::{Fault, wall_clock};
+use super::overload::SlowLink;
 use super::schedule::Episode;
 use crate::isolation::PEER_PORT;
 use crate::netns::Direction::{Inbound, Outbound};
@@ -25,7 +27,7 @@ const SNAPSHOT_COUNT: u64 = 100;
 const ETCD_CATCH_UP_ENTRIES: u64 = 5000;
 const KONTIKI_CATCH_UP_ENTRIES: u64 = 100;
 /// A key that nobody puts. Deleting it makes a log entry, but no revision.
-const FILLER_KEY: &str = "verify-filler";
+pub(super) const FILLER_KEY: &str = "verify-filler";
 const FILLERS_AT_ONCE: usize = 32;
 const FILLER_TIMEOUT: Duration = Duration::from_secs(1);
 /// No API tells when a log was truncated. Kontiki flushes in one second, and truncates in the next.
@@ -50,6 +52,22 @@ pub(super) struct Injected {
     pub member: usize,
     pub from: Duration,
     pub until: Duration,
+    pub effect: Effect,
+}
+
+/// Whether a fault has reached the cluster. Only a slow link can miss without an error.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Effect {
+    #[default]
+    Hit,
+    Missed,
+}
+
+impl Effect {
+    pub(super) fn hit_if(has_hit: bool) -> Self {
+        if has_hit { Self::Hit } else { Self::Missed }
+    }
 }
 
 /// The program with the flags that these faults need.
@@ -88,14 +106,9 @@ pub(super) async fn play(
         traffic,
         injected,
     };
-    let played = match (&faults[..], episode.crash) {
-        (&[(Fault::Membership, member)], _) => stage.server.replace(member).await,
-        (&[(Fault::Stall, member)], Some(crash)) => stage.crash_in_stall(member, crash.fault).await,
-        (&[(fault, member)], _) if fault.is_maintenance() => stage.maintain(fault, member).await,
-        _ => stage.strike(&faults).await,
-    };
+    let played = stage.play(&faults, leader).await;
     // The faults are recorded even if the cluster has failed under them.
-    stage.record(&faults, from);
+    stage.record(&faults, from, *played.as_ref().unwrap_or(&Effect::Hit));
     played?;
 
     for member in 0..members {
@@ -115,13 +128,41 @@ struct Stage<'a, T> {
 }
 
 impl<T: Traffic> Stage<'_, T> {
-    fn record(&mut self, faults: &[(Fault, usize)], from: Duration) {
+    async fn play(&mut self, faults: &[(Fault, usize)], leader: usize) -> Result<Effect> {
+        if let (&[(fault, member)], Some(rate)) = (faults, self.episode.rate) {
+            let link = SlowLink {
+                server: self.server,
+                leader,
+                member,
+                rate,
+            };
+            return match fault {
+                Fault::Burst => link.burst().await,
+                _ => link.throttle(self.episode.length).await,
+            };
+        }
+
+        match (faults, self.episode.crash) {
+            (&[(Fault::Membership, member)], _) => self.server.replace(member).await?,
+            (&[(Fault::Stall, member)], Some(crash)) => {
+                self.crash_in_stall(member, crash.fault).await?
+            }
+            (&[(fault, member)], _) if fault.is_maintenance() => {
+                self.maintain(fault, member).await?
+            }
+            _ => self.strike(faults).await?,
+        }
+        Ok(Effect::Hit)
+    }
+
+    fn record(&mut self, faults: &[(Fault, usize)], from: Duration, effect: Effect) {
         let until = self.traffic.now();
         let injected = faults.iter().map(|&(fault, member)| Injected {
             fault,
             member,
             from,
             until,
+            effect,
         });
         self.injected.extend(injected);
     }
@@ -162,7 +203,11 @@ impl<T: Traffic> Stage<'_, T> {
                 Fault::Clock => {
                     wall_clock::shift(server.pid(member)?, self.episode.clock_offset_s).await?;
                 }
-                Fault::Compact | Fault::Defragment | Fault::Membership => {
+                Fault::Compact
+                | Fault::Defragment
+                | Fault::Membership
+                | Fault::Throttle
+                | Fault::Burst => {
                     unreachable!("{fault} has an episode to itself")
                 }
             }
@@ -196,7 +241,11 @@ impl<T: Traffic> Stage<'_, T> {
                     server.link(member)?.heal()?;
                 }
                 Fault::Clock => wall_clock::shift(server.pid(member)?, 0).await?,
-                Fault::Compact | Fault::Defragment | Fault::Membership => {}
+                Fault::Compact
+                | Fault::Defragment
+                | Fault::Membership
+                | Fault::Throttle
+                | Fault::Burst => {}
             }
         }
         Ok(())
@@ -244,7 +293,7 @@ impl<T: Traffic> Stage<'_, T> {
     async fn restart(&mut self, crashes: &[(Fault, usize)], from: Duration) -> Result<()> {
         self.cut_power(crashes).await?;
         self.heal(crashes, &mut JoinSet::new()).await?;
-        self.record(crashes, from);
+        self.record(crashes, from, Effect::Hit);
         Ok(())
     }
 }

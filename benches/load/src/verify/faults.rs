@@ -40,6 +40,10 @@ pub(super) enum Fault {
     Stall,
     /// A member is removed, and an empty one joins in its place.
     Membership,
+    /// A member's link is slow, and carries large writes. Needs root.
+    Throttle,
+    /// A member's link is slow, and gets more large writes at once than fit. Needs root.
+    Burst,
 }
 
 /// What a member must have to itself, so that a fault can hit it alone.
@@ -59,9 +63,13 @@ impl Fault {
             | Self::Compact
             | Self::Defragment
             | Self::Membership => Own::Process,
-            Self::Partition | Self::Inbound | Self::Outbound | Self::Lag | Self::Reset => {
-                Own::Network
-            }
+            Self::Partition
+            | Self::Inbound
+            | Self::Outbound
+            | Self::Lag
+            | Self::Reset
+            | Self::Throttle
+            | Self::Burst => Own::Network,
             Self::Stall | Self::PowerLoss => Own::Disk,
         }
     }
@@ -70,7 +78,13 @@ impl Fault {
     pub(super) fn members_min(self) -> usize {
         match self {
             // The others must be a quorum.
-            Self::Partition | Self::Inbound | Self::Outbound | Self::Lag | Self::Membership => 3,
+            Self::Partition
+            | Self::Inbound
+            | Self::Outbound
+            | Self::Lag
+            | Self::Membership
+            | Self::Throttle
+            | Self::Burst => 3,
             Self::Kill
             | Self::Pause
             | Self::Clock
@@ -90,9 +104,13 @@ impl Fault {
         matches!(self, Self::Compact | Self::Defragment)
     }
 
+    pub(super) fn slows_link(self) -> bool {
+        matches!(self, Self::Throttle | Self::Burst)
+    }
+
     /// Whether it takes a sequence of steps, during which the other members must work.
     pub(super) fn is_procedure(self) -> bool {
-        self.is_maintenance() || matches!(self, Self::Lag | Self::Membership)
+        self.is_maintenance() || self.slows_link() || matches!(self, Self::Lag | Self::Membership)
     }
 
     fn ensure_possible(self) -> Result<()> {
@@ -104,6 +122,9 @@ impl Fault {
         let possible = match (self, self.needs()) {
             (Self::Clock, _) => wall_clock::ensure_possible(),
             (Self::PowerLoss, _) => disk::ensure_power_loss_possible(),
+            (Self::Throttle | Self::Burst, _) => {
+                netns::ensure_possible().and_then(|()| netns::throttle::ensure_possible())
+            }
             (_, Own::Disk) => disk::ensure_possible(),
             (_, Own::Network) => netns::ensure_blocking_possible(),
             (_, Own::Process) => Ok(()),

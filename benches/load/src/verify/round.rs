@@ -5,7 +5,7 @@ use std::time::Duration;
 use kontiki_history::Violation;
 use serde::{Deserialize, Serialize};
 
-use super::episode::Injected;
+use super::episode::{Effect, Injected};
 use super::recording::Recording;
 use super::signs;
 use crate::servers::Description;
@@ -15,6 +15,8 @@ use crate::timeline::{self, Band, Chart, Leadership, Mark};
 const NO_RECOVERY: &str = "no-recovery";
 /// The anomaly of a round whose `--fault` or `--heal` has failed.
 const FAILED_COMMAND: &str = "failed-command";
+/// The anomaly of a round with a fault that has hit nothing.
+const MISSED_FAULT: &str = "missed-fault";
 
 pub(super) struct Round {
     pub server: Description,
@@ -98,12 +100,28 @@ impl Round {
             violation: None,
         });
 
+        let missed = self.faults.iter().find(|it| it.effect == Effect::Missed);
+        let missed_fault = missed.map(|missed| Finding {
+            anomaly: MISSED_FAULT.to_owned(),
+            explanation: format!(
+                "the {} of member {} has hit nothing: the store has refused its writes, or its link has delayed no packet",
+                missed.fault, missed.member
+            ),
+            violation: None,
+        });
+
         let found = self.history.findings();
         found
             .into_iter()
             .chain(failed_command)
+            .chain(missed_fault)
             .chain(ended_early)
             .collect()
+    }
+
+    /// The faults that have reached the cluster.
+    pub(super) fn hits(&self) -> impl Iterator<Item = &Injected> {
+        self.faults.iter().filter(|it| it.effect == Effect::Hit)
     }
 
     /// Whether `--fault` has run, but the clients have noticed nothing of it.
@@ -114,7 +132,7 @@ impl Round {
 
     pub(super) fn counts(&self) -> Counts {
         Counts {
-            faults: self.faults.len() + usize::from(self.cluster.outage().is_some()),
+            faults: self.hits().count() + usize::from(self.cluster.outage().is_some()),
             ..self.history.counts()
         }
     }

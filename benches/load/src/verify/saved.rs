@@ -14,7 +14,7 @@ use kontiki_history::porcupine;
 use kontiki_output::redacted;
 use serde::{Deserialize, Serialize};
 
-use super::episode::Injected;
+use super::episode::{Effect, Injected};
 use super::faults::Fault;
 use super::recording::Recording;
 use super::round::{Cluster, Round};
@@ -65,6 +65,9 @@ struct Server {
 struct SavedFault {
     fault: String,
     of: Period,
+    /// A program that ignores this also refuses the faults that can miss.
+    #[serde(default)]
+    effect: Effect,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -205,6 +208,7 @@ impl<'a> File<'a> {
                 from: injected.from,
                 until: injected.until,
             },
+            effect: injected.effect,
         };
         let leader = |leadership: &Leadership| Period {
             member: leadership.member,
@@ -258,13 +262,14 @@ impl<'a> File<'a> {
     }
 
     fn into_round(self) -> Result<Round> {
-        let fault = |SavedFault { fault, of }| {
+        let fault = |SavedFault { fault, of, effect }| {
             Ok(Injected {
                 fault: Fault::from_str(&fault, false)
                     .map_err(|_| anyhow!("this program does not know the fault {fault:?}"))?,
                 member: of.member,
                 from: of.from,
                 until: of.until,
+                effect,
             })
         };
         let leader = |period: Period| Leadership {

@@ -11,6 +11,7 @@ use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::faults::Fault;
+use crate::netns::throttle::Rate;
 
 /// An episode lasts from less than an election timeout to more than a lease's TTL.
 const LENGTH_MS: Range<u64> = 300..4500;
@@ -19,6 +20,7 @@ const CALM_MS: Range<u64> = 500..1500;
 /// is durable.
 const CRASH_DELAY_EXPONENTS: Range<u32> = 0..8;
 const CLOCK_OFFSETS_S: [i32; 6] = [5, -5, 3600, -3600, 259_200, -259_200];
+const RATES_MBIT_PER_S: [u32; 3] = [2, 8, 32];
 const LEADER: usize = 0;
 
 const EPISODES_PER_ROUND: u64 = 4;
@@ -47,6 +49,8 @@ pub(super) struct Episode {
     /// What interrupts a stall that comes alone, or the last step of a maintenance.
     pub crash: Option<Crash>,
     pub clock_offset_s: i32,
+    /// That of a [slow link](Fault::slows_link).
+    pub rate: Option<Rate>,
 }
 
 /// A fault of one member.
@@ -152,6 +156,9 @@ impl Episode {
             strikes,
             crash: crash.filter(|_| is_interruptible && random.random_ratio(2, 3)),
             clock_offset_s: *CLOCK_OFFSETS_S.choose(random).expect("there are offsets"),
+            rate: fault.slows_link().then(|| Rate {
+                mbit_per_s: *RATES_MBIT_PER_S.choose(random).expect("there are rates"),
+            }),
         }
     }
 }

@@ -70,7 +70,7 @@ impl Verdict {
         self.rounds += 1;
         self.unseen_faults += usize::from(round.has_unseen_fault());
         self.counts += round.counts();
-        self.injected.extend(round.faults.iter().map(|it| it.fault));
+        self.injected.extend(round.hits().map(|it| it.fault));
 
         let known = self.anomalies.len();
         for finding in &findings {
