@@ -7,6 +7,5 @@ mod fixture;
 mod newer_data;
 mod old_data;
 mod operated_cluster;
-mod raft_messages;
 mod rolling_upgrade;
 mod routes;

@@ -33,8 +33,8 @@ jobs:
       options: --privileged --init --cgroupns=host --volume /tmp --volume /var/tmp
     steps:
     - uses: actions/checkout@v5
-      # A lint compares the public items with those of the latest release.
-      with: {persist-credentials: false, fetch-depth: 0}
+      # A test compares the version with that of the parent commit.
+      with: {persist-credentials: false, fetch-depth: 2}
     - uses: ./.github/actions/prepare
       with:
         cache: ${{ matrix.command }}

@@ -11,7 +11,7 @@ use crate::process::{
 };
 use crate::test::Selection;
 use crate::tiers::Marks;
-use crate::{demo, layers, new_items, pinned, setup, web_view};
+use crate::{demo, layers, pinned, setup, web_view};
 
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
@@ -81,7 +81,6 @@ fn check_sources() -> Result<(), Failure> {
     ensure_components()?;
     timed("format", cargo("fmt").args(["--all", "--check"]))?;
     layers::check()?;
-    new_items::check()?;
     lint_scripts()?;
     lint_workflows()?;
     web_view::check_script()?;

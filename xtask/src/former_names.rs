@@ -9,7 +9,6 @@ const RENAMED: &[(&str, &str)] = &[
     ("simulate --api", "suite simulate-api"),
     ("drill --volumes", "suite drill-volumes"),
     ("layers", "lint layers"),
-    ("new-items", "lint new-items"),
     ("view-speed", "speed view"),
     ("dev-speed", "speed dev"),
     ("limits", "generate limits"),
@@ -95,7 +94,6 @@ mod tests {
         plan-test --count 3 --seed 1
         pod-test --count 3 --seed 1
         program-test --program k
-        public-items
         s3-test
         simulate --minutes 5
         simulate --seed 18
@@ -118,7 +116,6 @@ mod tests {
         simulate --volumes --minutes 30   => suite simulate-volumes --minutes 30
         simulate --api --seed 3           => suite simulate-api --seed 3
         layers                            => lint layers
-        new-items                         => lint new-items
         view-speed k                      => speed view k
         dev-speed k                       => speed dev k
         limits                            => generate limits

@@ -1,8 +1,7 @@
 //! Checks that the top modules of each crate import each other in one direction only.
 //!
 //! Cargo keeps cycles out between crates, and this between modules. It reads paths as text, and
-//! leaves out tests and the re-exports in `former_paths.rs`. It also insists on `name.rs`, rather
-//! than `name/mod.rs`.
+//! leaves out tests. It also insists on `name.rs`, rather than `name/mod.rs`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -70,11 +69,7 @@ fn read_modules(
     })?;
     let code = without_tests_and_comments(&text);
 
-    for name in code
-        .lines()
-        .filter_map(declared_module)
-        .filter(|name| *name != "former_paths")
-    {
+    for name in code.lines().filter_map(declared_module) {
         let child = [&path[..], &[name.to_owned()]].concat();
         read_modules(
             sources,

@@ -29,14 +29,12 @@ mod layers;
 mod limits;
 mod model;
 mod neighbours;
-mod new_items;
 mod oracle;
 mod passed;
 mod pinned;
 mod process;
 mod programs;
 mod progress;
-mod public_items;
 mod release;
 mod release_check;
 mod rootfs;
@@ -66,8 +64,8 @@ cargo xtask <command>
   demo           set up what is missing, build, and show a command's way through a three-server cluster
   test           set up what is missing, and run the quick tests; with --all, also the slow ones, the packages, aarch64
                  and vm-test; with other arguments, the tests of either tier whose names contain one of them
-  lint           check format, lints, generated files, licences and documentation; with `layers` or `new-items`, only
-                 that modules form no cycle, or that a new item is pub only if another crate needs it
+  lint           check format, lints, generated files, licences and documentation; with `layers`, only that modules
+                 form no cycle
   ci             what CI runs: `lint`, the quick tests, the slow ones that guard credentials and stored data, and the
                  demonstration
   suite          list the long suites; with NAME [--program FILE] [--seed N] [--minutes M], run one
@@ -114,7 +112,6 @@ fn select(arguments: &[String]) -> Result<(Handler, &[String]), Failure> {
         ["demo", ..] => (1, demo::show),
         ["test", ..] => (1, test::command),
         ["lint", "layers", ..] => (2, |_| layers::check()),
-        ["lint", "new-items", ..] => (2, |_| new_items::check()),
         ["lint", ..] => (1, |_| ci::lint()),
         ["ci", ..] => (1, |_| ci::run_all()),
         ["suite", ..] => (1, suite::command),

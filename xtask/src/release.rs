@@ -85,12 +85,12 @@ pub fn resolve(name: &str) -> Result<Program, Failure> {
 }
 
 /// Where this machine keeps what it has made of a commit.
-pub fn home(commit: &str) -> PathBuf {
+fn home(commit: &str) -> PathBuf {
     cache().join("releases").join(commit)
 }
 
 /// Writes the files of a commit to the directory `source`.
-pub fn extract(commit: &str, source: &Path) -> Result<(), Failure> {
+fn extract(commit: &str, source: &Path) -> Result<(), Failure> {
     let archive = source.join("source.tar");
     create_dir(source)?;
     run(Command::new("git")

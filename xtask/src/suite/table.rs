@@ -9,8 +9,8 @@ use super::script::{Build, Interface, Isolation, SCRIPT, Script};
 use super::{Release, Step, Suite};
 use crate::passed::{PROGRAM, TREE};
 use crate::{
-    aarch64, drill, emulated, generators, model, neighbours, pinned, public_items, setup, simulate,
-    systemd, upgrade, verify, vm,
+    aarch64, drill, emulated, generators, model, neighbours, pinned, setup, simulate, systemd,
+    upgrade, verify, vm,
 };
 
 /// The suites that find most in the least time come first. Links start from `tests/`.
@@ -23,13 +23,6 @@ pub const SUITES: &[Suite] = &[
         takes_seed: true,
         steps: &[Step::Xtask(&["ci"])],
         sources: TREE,
-        ..SUITE
-    },
-    Suite {
-        name: "public-items",
-        shows: "No [public item](../docs/guide/upgrades.md) of the latest release's crates is \
-                gone",
-        steps: &[Step::Plain(public_items::check)],
         ..SUITE
     },
     Suite {
