@@ -10,7 +10,7 @@ mod elections;
 mod leases;
 mod members;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::Value;
 
@@ -22,6 +22,9 @@ use crate::support::writer::Writer;
 use crate::support::{KONTIKI, poll, wait_for};
 
 const NAMES: [&str; 3] = ["first", "second", "third"];
+/// Beside other tests, a restart may take longer than the default grace, and replicas would rightly
+/// move. `operations::upgrade::releases` runs alone, with the defaults.
+const FLAGS: &str = "--node-grace 300 --lease-duration 300";
 
 /// A pod on each node, replicas that may be evicted at once, and a database with a volume.
 const WORKLOADS: &str = r#"
@@ -60,19 +63,9 @@ const CONTAINER: &str = r#"{name: c, image: busybox, imagePullPolicy: Never, vol
       command: [sh, -c, "echo started >> /data/starts; exec sleep 100000"]}"#;
 const PODS: usize = 7;
 
-// An agent of 0.5.0 may lose the notice of its restart, and then has only 4 s for it.
-// xtask: alone
 #[test]
 fn no_pod_restarts_and_no_acknowledged_write_is_lost() {
-    let (previous, flags) = match std::env::var_os("KONTIKI_PREVIOUS") {
-        Some(program) => (PathBuf::from(program), ""),
-        // Beside other tests, a restart may take longer than the default grace, and replicas would
-        // rightly move.
-        None => (
-            PathBuf::from(KONTIKI),
-            "--node-grace 300 --lease-duration 300",
-        ),
-    };
+    let previous = members::previous_program();
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();
     let machines = NAMES.map(|name| Machine::boot(&mut network, dir.path(), name));
@@ -84,7 +77,7 @@ fn no_pod_restarts_and_no_acknowledged_write_is_lost() {
     start_cluster(
         &machines,
         &format!(
-            "{flags} --image busybox={}",
+            "{FLAGS} --image busybox={}",
             busybox_image(dir.path()).display()
         ),
     );
@@ -108,7 +101,7 @@ fn no_pod_restarts_and_no_acknowledged_write_is_lost() {
         machine.stop("up");
         writers[(at + 1) % NAMES.len()].await_write();
 
-        machine.spawn_up(&format!("kontiki up {flags}"));
+        machine.spawn_up(&format!("kontiki up {FLAGS}"));
         await_all_up(machine);
         assert_runs(machine, Path::new(KONTIKI));
         await_versions(machine, &machines);
@@ -140,12 +133,12 @@ fn no_pod_restarts_and_no_acknowledged_write_is_lost() {
         (running_pods(first).len() == PODS).then_some(())
     });
 
-    // An agent of release 0.4.0 takes DNS and Ingresses with it, so this is the next upgrade.
+    // The next upgrade, from this program, interrupts neither DNS nor Ingresses.
     visits::deploy(&machines);
     let visitor = Visitor::start(&machines);
     for machine in &machines {
         machine.stop("up");
-        machine.spawn_up(&format!("kontiki up {flags}"));
+        machine.spawn_up(&format!("kontiki up {FLAGS}"));
         await_all_up(machine);
         visitor.await_visits();
     }

@@ -38,8 +38,6 @@ const STEPS: [Step; 14] = [
     ("full-disk", Story::fill_disk),
     ("day", Story::pass_day),
 ];
-/// Release 0.5.0 loses nothing in so many of the first steps.
-const SAFE_STEPS: usize = 4;
 /// A restore is what makes the disks and the API disagree, so each story has some.
 const SKELETON: &str = "write,backup,?,write,?,restore,?,?,write,?,restore,day";
 const SHORT_RUN: &str = "write,backup,move,write,restore,day,delete,restore";
@@ -84,8 +82,9 @@ fn the_last_write_of_a_claim_is_in_use_or_comes_back_by_the_printed_command() {
     if previous.is_some() {
         story.take(STEPS[0]);
         story.back_up();
-        let step = *STEPS[..SAFE_STEPS].choose(&mut story.random).unwrap();
+        let step = *STEPS.choose(&mut story.random).unwrap();
         story.take(step);
+        story.remedy();
         println!("upgrade");
         story.cluster.upgrade(&program);
     }

@@ -10,6 +10,11 @@ use crate::{programs, setup};
 
 /// Newest first. A commit cannot name itself, so the commit after a release adds it.
 const RELEASES: &[Release] = &[
+    // Its program reports 0.6.0-dev.
+    Release {
+        number: "0.6.0",
+        commit: "c634f86e",
+    },
     // Its program reports 0.5.0-dev.
     Release {
         number: "0.5.0",

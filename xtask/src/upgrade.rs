@@ -1,9 +1,7 @@
 //! `cargo xtask suite upgrade-test [RELEASE | COMMIT | PROGRAM]`: upgrades to this tree, by hand
 //! and with `kontiki upgrade`, and releases that must fail their trial.
 
-use std::process::Command;
-
-use crate::process::{Failure, output, step};
+use crate::process::Failure;
 use crate::release;
 use crate::test::Selection;
 
@@ -23,14 +21,7 @@ pub fn test(arguments: &[String]) -> Result<(), Failure> {
     };
     let previous = release::resolve(previous)?;
 
-    let mut tests = vec![BY_HAND, FLAWS];
-    if output(Command::new(&previous.path).arg("upgrade-helper")).is_ok() {
-        tests.push(BY_COMMAND);
-    } else {
-        step("that release has no `kontiki upgrade`, so it is upgraded only by hand");
-    }
-
-    let selection = Selection::matching(&tests)?;
+    let selection = Selection::matching(&[BY_HAND, FLAWS, BY_COMMAND])?;
     selection
         .with_variable("KONTIKI_PREVIOUS", previous.path)
         .run()
