@@ -21,6 +21,9 @@ use pin_project_lite::pin_project;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use crate::limits::UNACCEPTED_RESETS_MAX;
+use crate::resets::{Backlog, Suspect};
+
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -33,6 +36,7 @@ type Http =
 /// Serves requests until the connection is closed or upgraded.
 pub struct Connection {
     http: Http,
+    backlog: Backlog,
     unannounced: Option<TaskTrackerToken>,
 }
 
@@ -48,6 +52,10 @@ impl Connection {
         S::Error: Into<BoxError>,
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
+        let backlog = Backlog::default();
+        let stream = Box::new(backlog.below_http(stream));
+
+        let of_calls = backlog.clone();
         let service = BoxService(Box::new(move |request: Request<Incoming>| {
             // hyper leaves out the content of an answer to HEAD only in HTTP/1.
             let omits_content =
@@ -55,10 +63,11 @@ impl Connection {
             let call = service.call(request);
             Box::pin(BoxingBody {
                 call,
+                suspect: of_calls.suspect(),
                 omits_content,
             })
         }));
-        Self::boxed(builder, Box::new(stream), service)
+        Self::boxed(builder, stream, service, backlog)
     }
 
     // Inlined, it would be instantiated in each caller's crate again.
@@ -67,8 +76,13 @@ impl Connection {
         builder: &auto::Builder<TokioExecutor>,
         stream: Box<dyn Io>,
         service: BoxService,
+        backlog: Backlog,
     ) -> Self {
         let stream = TokioIo::new(stream);
+        let mut builder = builder.clone();
+        builder
+            .http2()
+            .max_pending_accept_reset_streams(UNACCEPTED_RESETS_MAX);
 
         // With upgrades, hyper-util would ignore `http2_only`.
         let http: Http = if builder.is_http1_available() {
@@ -81,6 +95,7 @@ impl Connection {
 
         Self {
             http,
+            backlog,
             unannounced: None,
         }
     }
@@ -104,6 +119,7 @@ impl Future for Connection {
     type Output = Result<(), BoxError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.backlog.settle();
         self.http.as_mut().poll(context)
     }
 }
@@ -128,6 +144,7 @@ pin_project! {
     struct BoxingBody<F> {
         #[pin]
         call: F,
+        suspect: Option<Suspect>,
         omits_content: bool,
     }
 }
@@ -142,6 +159,11 @@ where
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
+        if let Some(suspect) = this.suspect {
+            ready!(suspect.poll_cleared(context));
+            *this.suspect = None;
+        }
+
         let response = ready!(this.call.poll(context)).map_err(Into::into)?;
         let response = response.map(|body| body.map_err(Into::into).boxed_unsync());
 

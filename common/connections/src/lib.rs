@@ -15,6 +15,8 @@
 //!
 //! [`strangers`] limits what clients occupy before they have authenticated.
 //!
+//! [`resets`] keeps the connection of a client that cancels many calls.
+//!
 //! [`authority`] makes `h2` accept what Go's gRPC clients send.
 //!
 //! [`ports`] finds ports for child processes.
@@ -29,6 +31,7 @@ mod listening;
 mod on_wake;
 pub mod ports;
 mod request_body;
+mod resets;
 mod response_body;
 pub mod semaphores;
 mod shutdown;

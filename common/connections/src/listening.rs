@@ -8,7 +8,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::limits::{HEADER_BYTES_MAX, HEADERS_MAX};
+use crate::limits::{CONCURRENT_STREAMS_MAX, HEADER_BYTES_MAX, HEADERS_MAX};
 use crate::{Gate, Permit};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -52,6 +52,7 @@ pub fn http_server() -> auto::Builder<TokioExecutor> {
         .max_buf_size(HEADER_BYTES_MAX as usize)
         .http2()
         .timer(TokioTimer::new())
+        .max_concurrent_streams(CONCURRENT_STREAMS_MAX)
         .max_header_list_size(HEADER_BYTES_MAX);
     builder
 }

@@ -244,6 +244,10 @@ impl Account {
         self.update(Usage::settle);
     }
 
+    fn charge_resets(&self, count: usize) {
+        self.update(|usage| usage.sent_resets(count, self.opened.elapsed()));
+    }
+
     pub(crate) fn is_stranger(&self) -> bool {
         !self.is_trusted() && !self.is_visitor.load(Ordering::Relaxed)
     }
@@ -267,9 +271,9 @@ impl Account {
             *usage = Usage::default();
             0
         } else if self.is_stranger() {
-            usage.total() + usage.unsent()
+            usage.of_stranger()
         } else {
-            usage.total().saturating_sub(VISITOR_BYTES_FREE)
+            usage.of_visitor().saturating_sub(VISITOR_BYTES_FREE)
         };
 
         let before = self.size.swap(size, Ordering::Relaxed);

@@ -52,7 +52,7 @@ const TIMEOUTS: Timeouts = Timeouts {
 pub struct ServeOptions {
     /// The idle time before a ping, and the time to wait for its answer.
     pub keep_alive: Option<(Duration, Duration)>,
-    /// Concurrent calls per connection; clients queue further ones.
+    /// Concurrent calls per connection; clients queue further ones. `u32::MAX` is no limit.
     pub concurrent_streams_max: u32,
     /// Refuse HTTP/1.1, for a client port next to a separate HTTP port.
     pub http2_only: bool,
@@ -394,6 +394,8 @@ where
 fn builder(options: ServeOptions) -> auto::Builder<TokioExecutor> {
     let mut builder = kontiki_connections::http_server();
     let (interval, timeout) = options.keep_alive.unzip();
+    // As in grpc-go, no limit is no setting. h2 would remember twice as many reset streams.
+    let streams_max = Some(options.concurrent_streams_max).filter(|max| *max != u32::MAX);
     builder
         .http2()
         .keep_alive_interval(interval)
@@ -401,7 +403,7 @@ fn builder(options: ServeOptions) -> auto::Builder<TokioExecutor> {
         // h2 closes connections with many small unread frames relative to their window.
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
         .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
-        .max_concurrent_streams(options.concurrent_streams_max);
+        .max_concurrent_streams(streams_max);
 
     if options.http2_only {
         builder.http2_only()
@@ -487,6 +489,35 @@ mod tests {
 
             let responses = io::read_to_string(client).unwrap();
             assert_eq!(responses.matches(thread).count(), 2, "{responses}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_chosen_limit_of_streams_is_announced() {
+        const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
+
+        for (concurrent_streams_max, expected) in [(u32::MAX, None), (7, Some(7))] {
+            let options = ServeOptions {
+                concurrent_streams_max,
+                http2_only: true,
+                ..ServeOptions::default()
+            };
+            let service = hyper::service::service_fn(|_| {
+                std::future::ready(Ok::<_, Infallible>(http::Response::new(String::new())))
+            });
+            let (mut client, server) = tokio::io::duplex(4096);
+            tokio::spawn(Connection::new(&builder(options), server, service));
+
+            let mut head = [0; 9];
+            client.read_exact(&mut head).await.unwrap();
+            let mut settings = vec![0; head[2].into()];
+            client.read_exact(&mut settings).await.unwrap();
+
+            let announced = settings
+                .chunks(6)
+                .find_map(|setting| setting.strip_prefix(&MAX_CONCURRENT_STREAMS))
+                .map(|value| u32::from_be_bytes(value.try_into().unwrap()));
+            assert_eq!(announced, expected);
         }
     }
 

@@ -3,7 +3,7 @@
 //!
 //! A connection is wrapped twice. The wrapper below TLS counts what rustls buffers before it has a
 //! whole record. The wrapper below HTTP shows the plaintext to [`Usage`], and notes whether the
-//! client reads its responses.
+//! client reads its responses, and how many streams the server resets.
 //!
 //! Until the account is trusted, both keep these promises:
 //!
@@ -23,6 +23,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use super::Account;
 use super::pacing::{Room, Turn};
 use super::usage::{READ_SIZE, Usage};
+use crate::resets::ResetCounter;
 use crate::{NoMemory, OnWake};
 
 impl Account {
@@ -65,6 +66,7 @@ pub struct MeteredIo<I> {
     burst: usize,
     turn: Turn,
     room: Room,
+    sent_resets: ResetCounter,
 }
 
 impl<I> MeteredIo<I> {
@@ -79,6 +81,7 @@ impl<I> MeteredIo<I> {
             burst: 0,
             turn: Turn::default(),
             room: Room::default(),
+            sent_resets: ResetCounter::of_server(),
         }
     }
 
@@ -89,6 +92,23 @@ impl<I> MeteredIo<I> {
             return Err(io::Error::new(io::ErrorKind::OutOfMemory, NoMemory));
         }
         Ok(())
+    }
+
+    /// Charges for the resets among the first `size` bytes of `slices`, which have been written.
+    fn note_resets(&mut self, slices: &[io::IoSlice<'_>], mut size: usize) {
+        if self.layer == Layer::BelowTls || self.account.is_trusted() {
+            return;
+        }
+
+        let mut resets = 0;
+        for slice in slices {
+            let written = &slice[..size.min(slice.len())];
+            size -= written.len();
+            resets += self.sent_resets.count(written);
+        }
+        if resets > 0 {
+            self.account.charge_resets(resets);
+        }
     }
 
     /// Notes whether the client takes what is written. Returns `polled`, or an error in place of a
@@ -184,6 +204,9 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for MeteredIo<I> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write(context, bytes);
+        if let Poll::Ready(Ok(size)) = polled {
+            self.note_resets(&[io::IoSlice::new(bytes)], size);
+        }
         self.note_write(context, polled, Call::Write)
     }
 
@@ -193,6 +216,9 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for MeteredIo<I> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write_vectored(context, slices);
+        if let Poll::Ready(Ok(size)) = polled {
+            self.note_resets(slices, size);
+        }
         self.note_write(context, polled, Call::Write)
     }
 

@@ -9,14 +9,13 @@ use http::{Request, Response};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::service::Service as _;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::task::JoinHandle;
 
 use super::frames::tests::frame;
 use super::*;
-use crate::NoMemory;
 use crate::limits::STRANGER_REQUESTS_FREE;
+use crate::{Connection, NoMemory};
 
 const MIB: usize = 1 << 20;
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -173,7 +172,8 @@ async fn strangers_that_send_much_are_read_in_turn() {
     assert!((1..=20).contains(&passed), "{passed} reads");
 }
 
-/// Serves a connection. `/stall` never reads its body; `/visit` makes the client a visitor.
+/// Serves a connection. `/stall` never reads its body, and `/early` answers without it. `/visit`
+/// makes the client a visitor.
 fn connect(budget: &Arc<Budget>) -> (DuplexStream, Arc<Account>) {
     let (client, server) = tokio::io::duplex(64 << 10);
     let account = budget.account();
@@ -184,6 +184,7 @@ fn connect(budget: &Arc<Budget>) -> (DuplexStream, Arc<Account>) {
             request.extensions().get::<Arc<Account>>(),
         ) {
             ("/stall", _) => std::future::pending().await,
+            ("/early", _) => return Ok(Response::new("done".to_owned())),
             ("/visit", Some(account)) => account.welcome(),
             _ => {}
         }
@@ -192,9 +193,7 @@ fn connect(budget: &Arc<Budget>) -> (DuplexStream, Arc<Account>) {
         Ok::<_, Infallible>(Response::new("done".to_owned()))
     };
     let service = account.above_http(hyper::service::service_fn(answer));
-    let connection = crate::http_server()
-        .serve_connection(TokioIo::new(account.below_http(server)), service)
-        .into_owned();
+    let connection = Connection::new(&crate::http_server(), account.below_http(server), service);
 
     let running = account.clone();
     tokio::spawn(async move { running.run(connection).await.is_some() });
@@ -274,4 +273,48 @@ async fn finished_requests_and_a_visitors_uploads_do_not_add_up() {
         client.write_all(&part).await.unwrap();
     }
     await_done(&mut client).await;
+}
+
+#[tokio::test]
+async fn rapid_resets_cost_the_connection_only_above_the_budget() {
+    let cancelled = |number: u32| {
+        let stream = 2 * number + 1;
+        [post(stream, "/stall", 4, b""), frame(3, 0, stream, &[0; 4])].concat()
+    };
+    let mut bytes = OPENING.to_vec();
+    bytes.extend((0..5000).flat_map(cancelled));
+    bytes.extend(post(10_001, "/", 5, b""));
+
+    let (mut client, _) = connect(&Budget::new(64 * MIB));
+    client.write_all(&bytes).await.unwrap();
+    await_done(&mut client).await;
+
+    let (mut client, account) = connect(&Budget::new(MIB));
+    // It is closed before all is written.
+    let _ = client.write_all(&bytes).await;
+    assert!(account.evicted.is_cancelled());
+}
+
+#[tokio::test]
+async fn streams_that_the_server_has_reset_are_charged() {
+    const STREAMS: usize = 300;
+    let (mut client, account) = connect(&Budget::new(64 * MIB));
+    client.write_all(OPENING).await.unwrap();
+
+    // The server resets each stream, because it has answered before the end of the request.
+    for stream in (1..).step_by(2).take(STREAMS) {
+        let request = post(stream, "/early", 4, b"");
+        client.write_all(&request).await.unwrap();
+        await_done(&mut client).await;
+    }
+    assert!(account.size() > STREAMS * usage::RESET_COST);
+}
+
+#[test]
+fn resets_do_not_add_up_once_h2_has_forgotten_them() {
+    let mut usage = Usage::default();
+    for (age_s, count) in [(0, 10), (4, 10), (6, 10), (11, 10), (60, 25)] {
+        usage.sent_resets(count, Duration::from_secs(age_s));
+    }
+    assert_eq!(usage.of_stranger(), 30 * usage::RESET_COST);
 }

@@ -5,9 +5,12 @@
 //! keeps all of it. `tests/program/hostile_clients/strangers.rs` compares them with the kernel's
 //! count.
 
+use std::time::Duration;
+
 use http::{HeaderMap, Uri};
 
 use super::frames::Frames;
+use crate::limits::CONCURRENT_STREAMS_MAX;
 
 /// Bytes that one read passes on. More would make hyper's buffers grow.
 pub(super) const READ_SIZE: usize = 16 << 10;
@@ -29,6 +32,12 @@ const ITEM_COST: usize = 96;
 const UNSENT_COST: usize = 64 << 10;
 /// h2's queues and tables never shrink. Their slots are at most this part of what was charged.
 const RETAINED_PART: usize = 32;
+/// A stream that the server has reset, in h2's tables, whose capacities double.
+pub(super) const RESET_COST: usize = 1 << 10;
+/// How long h2 remembers such a stream, to ignore the frames that were under way.
+const RESET_MEMORY: Duration = Duration::from_secs(5);
+/// h2 remembers twice as many of them as may be open. A port with visitors has the usual limit.
+const VISITOR_RESETS_MAX: usize = 2 * CONCURRENT_STREAMS_MAX as usize;
 
 #[derive(Debug, Default)]
 pub(super) struct Usage {
@@ -47,6 +56,7 @@ pub(super) struct Usage {
     /// The sum of the connection's [`super::Charge`]s.
     charges: usize,
     peak: usize,
+    resets: SentResets,
     /// hyper has asked for more than there is, so it has parsed all complete frames.
     is_drained: bool,
     is_write_blocked: bool,
@@ -70,8 +80,26 @@ impl Buffer {
     }
 }
 
+/// The streams that the server has reset, in periods of [`RESET_MEMORY`].
+#[derive(Debug, Default)]
+struct SentResets {
+    period: u64,
+    current: usize,
+    previous: usize,
+    /// The most that h2 may have remembered at once.
+    peak: usize,
+}
+
 impl Usage {
-    pub(super) fn total(&mut self) -> usize {
+    pub(super) fn of_stranger(&mut self) -> usize {
+        self.total() + self.unsent() + RESET_COST * self.resets.peak
+    }
+
+    pub(super) fn of_visitor(&mut self) -> usize {
+        self.total() + RESET_COST * self.resets.peak.min(VISITOR_RESETS_MAX)
+    }
+
+    fn total(&mut self) -> usize {
         if !self.has_read {
             return 0;
         }
@@ -87,7 +115,7 @@ impl Usage {
         CONNECTION_COST + self.encrypted.cost() + protocol + passing + self.peak / RETAINED_PART
     }
 
-    pub(super) fn unsent(&self) -> usize {
+    fn unsent(&self) -> usize {
         if self.is_write_blocked {
             UNSENT_COST
         } else {
@@ -109,6 +137,20 @@ impl Usage {
         let complete = self.frames.scan(bytes);
         self.heads += complete.heads;
         self.queued += complete.queued;
+    }
+
+    /// `age` is that of the connection.
+    pub(super) fn sent_resets(&mut self, count: usize, age: Duration) {
+        let resets = &mut self.resets;
+        let period = age.as_secs() / RESET_MEMORY.as_secs();
+        if period != resets.period {
+            let last = std::mem::take(&mut resets.current);
+            resets.previous = if period == resets.period + 1 { last } else { 0 };
+            resets.period = period;
+        }
+
+        resets.current += count;
+        resets.peak = resets.peak.max(resets.previous + resets.current);
     }
 
     pub(super) fn drained(&mut self) {

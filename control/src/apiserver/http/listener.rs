@@ -310,7 +310,6 @@ fn timed<B: Send + 'static>(
     })
 }
 
-/// Other limits are hyper's defaults: 200 streams, and few rapid resets.
 fn builder() -> auto::Builder<TokioExecutor> {
     let mut builder = kontiki_connections::http_server();
     // This timeout also runs between requests. A shorter one would close reusable connections.
