@@ -1,13 +1,15 @@
 //! The etcd release whose behaviour is served. Clients choose features by it (`Status.version`,
 //! `/version`), and etcd's tools choose flags (`--version`). Set `KONTIKI_ETCD_VERSION` at build
 //! time to run the test suite of another release.
+//!
+//! Members compare only the minor release, so those of one cluster may differ in the patch.
 
 pub const ETCD_VERSION: &str = match option_env!("KONTIKI_ETCD_VERSION") {
     Some(version) => version,
-    None => "3.7.4",
+    None => "3.7.5",
 };
 
-/// The storage version for [`ETCD_VERSION`], for example 3.7.0 for 3.7.4.
+/// The storage version for [`ETCD_VERSION`], for example 3.7.0 for 3.7.5.
 pub const STORAGE_VERSION: &str = match std::str::from_utf8(STORAGE.0.split_at(STORAGE.1).0) {
     Ok(version) => version,
     Err(_) => panic!("KONTIKI_ETCD_VERSION is not ASCII"),

@@ -27,7 +27,7 @@ struct Pinned {
 }
 
 /// The version of etcd that the slow tier and `cargo xtask bench` build from its Go module.
-pub const CURRENT_ETCD: &str = "3.7.4";
+pub const CURRENT_ETCD: &str = "3.7.5";
 
 /// kubectl 1.32.
 pub const DEBIAN_13: Release = Release {

@@ -117,7 +117,7 @@ fn http_endpoints_share_the_port_with_grpc() {
         check(
             "/version",
             200,
-            r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#,
+            r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#,
         )
         .await;
         check("/nothing", 404, "404 page not found\n").await;

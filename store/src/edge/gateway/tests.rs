@@ -390,7 +390,7 @@ fn keys_leases_and_members_are_served() {
 
         let (_, status) = post(&router, "/v3/maintenance/status", "").await;
         assert!(
-            status.contains(r#","version":"3.7.4","dbSize":""#),
+            status.contains(r#","version":"3.7.5","dbSize":""#),
             "{status}"
         );
 

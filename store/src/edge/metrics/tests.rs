@@ -151,7 +151,7 @@ fn counted_operations(scrape: &Scrape) {
     scrape.check("etcd_server_leader_changes_seen_total", 1.0);
     scrape.check("etcd_server_proposals_pending", 0.0);
     scrape.check("etcd_server_id{server_id=\"1\"}", 1.0);
-    scrape.check("etcd_server_version{server_version=\"3.7.4\"}", 1.0);
+    scrape.check("etcd_server_version{server_version=\"3.7.5\"}", 1.0);
     scrape.check("etcd_cluster_version{cluster_version=\"3.7\"}", 1.0);
     let applied = scrape.samples["etcd_server_proposals_applied_total"];
     assert!(applied >= 8.0 && scrape.samples["etcd_server_proposals_committed_total"] >= applied);
