@@ -93,6 +93,8 @@ pub(super) struct Driver {
     running: JoinSet<Done>,
     /// The number of bindings in flight.
     binding: usize,
+    /// The pods with a status write in flight, and the patch that follows it.
+    status_writes: BTreeMap<Key, Option<Value>>,
     waiting: BTreeMap<Key, Waiting>,
     allocator: devices::Allocator,
 }
@@ -124,6 +126,7 @@ impl Driver {
             queue: PendingQueue::default(),
             running: JoinSet::new(),
             binding: 0,
+            status_writes: BTreeMap::new(),
             waiting: BTreeMap::new(),
             allocator: devices::Allocator::default(),
         }
@@ -579,7 +582,17 @@ impl Driver {
     }
 
     fn patch_status(&mut self, pod: &Pod, patch: Value) {
-        let target: Target = object::target(&Resource::POD, pod);
+        // A write may wait long for its share. Meanwhile, each attempt would queue another one.
+        match self.status_writes.get_mut(&pod.key()) {
+            Some(next) => *next = Some(patch),
+            None => self.write_status(&pod.key(), patch),
+        }
+    }
+
+    fn write_status(&mut self, pod: &Key, patch: Value) {
+        self.status_writes.insert(pod.clone(), None);
+
+        let target = Target::new(Resource::POD, &pod.namespace, &pod.name);
         let client = self.client.clone();
         self.running.spawn(async move {
             let path = format!("{}/status", target.path());
@@ -592,6 +605,10 @@ impl Driver {
     }
 
     fn status_written(&mut self, pod: &Key, result: Result<(), Failure>) {
+        if let Some(next) = self.status_writes.remove(pod).flatten() {
+            self.write_status(pod, next);
+        }
+
         let Err(failure) = result else { return };
         tracing::debug!(%pod, %failure, "cannot write the status");
 

@@ -165,6 +165,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn only_the_latest_status_of_a_pod_waits_behind_the_one_in_flight() {
+        let (mut driver, _) = driver();
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p"}})).unwrap();
+        for attempt in 1..=3 {
+            driver.patch_status(&pod, json!(attempt));
+        }
+        assert_eq!(driver.running.len(), 1);
+        assert_eq!(driver.status_writes[&pod.key()], Some(json!(3)));
+
+        driver.status_written(&pod.key(), Ok(()));
+        driver.status_written(&pod.key(), Ok(()));
+        assert_eq!(driver.running.len(), 2);
+        assert!(driver.status_writes.is_empty());
+    }
+
+    #[tokio::test]
     async fn a_pod_that_causes_a_panic_gets_an_event_and_holds_no_room() {
         let (mut driver, mut next_event) = driver();
         let pod: Arc<Pod> =
