@@ -21,7 +21,6 @@ use pin_project_lite::pin_project;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::limits::UNACCEPTED_RESETS_MAX;
 use crate::resets::{Backlog, Suspect};
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -79,10 +78,10 @@ impl Connection {
         backlog: Backlog,
     ) -> Self {
         let stream = TokioIo::new(stream);
+
+        // The backlog bounds these streams, without closing the connection.
         let mut builder = builder.clone();
-        builder
-            .http2()
-            .max_pending_accept_reset_streams(UNACCEPTED_RESETS_MAX);
+        builder.http2().max_pending_accept_reset_streams(usize::MAX);
 
         // With upgrades, hyper-util would ignore `http2_only`.
         let http: Http = if builder.is_http1_available() {

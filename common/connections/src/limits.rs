@@ -11,11 +11,9 @@ pub const HEADERS_MAX: usize = 1000;
 pub const HEADER_BYTES_MAX: u32 = 1 << 20;
 /// Concurrent streams of a connection, unless its port has another limit. The client queues more.
 pub(crate) const CONCURRENT_STREAMS_MAX: u32 = 200;
-/// A connection is not read after this many resets by its client, until their calls are dropped.
-pub(crate) const RESETS_AT_ONCE_MAX: usize = 512;
-/// Above this many streams that are reset before hyper has accepted them, h2 closes the connection.
-/// [`RESETS_AT_ONCE_MAX`] and one more read stay below it.
-pub(crate) const UNACCEPTED_RESETS_MAX: usize = 8192;
+/// When this many calls have followed a client's reset, its connection is not read until those that
+/// it has cancelled are dropped.
+pub(crate) const CALLS_AFTER_RESET_MAX: usize = 512;
 
 /// Descriptors that are never given to clients: 256 for RocksDB's files, 128 for unauthenticated
 /// peers, the rest for the log and connections to other members.

@@ -3,12 +3,12 @@
 //! h2 reads all that has arrived before hyper accepts one stream, and a stream that the client has
 //! reset no longer counts as concurrent. h2's own defence is to close the connection at a number of
 //! such streams, which a client with deadlines reaches whenever the server pauses. Here reading
-//! stops instead, until hyper has dropped the cancelled calls. A call that is read together
-//! with its reset never reaches its handler.
+//! stops instead, once many new calls have followed a reset, until hyper has dropped the cancelled
+//! ones. Resets alone never stop it: a call that is read together with its reset costs no handler.
 //!
 //! [`crate::Connection`] does this for every server.
 
-mod counter;
+mod scanner;
 #[cfg(test)]
 mod tests;
 
@@ -20,16 +20,18 @@ use std::task::{Context, Poll, Waker, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-pub(crate) use self::counter::ResetCounter;
-use crate::limits::RESETS_AT_ONCE_MAX;
+use self::scanner::HEADERS;
+pub(crate) use self::scanner::{FrameScanner, RST_STREAM};
+use crate::limits::CALLS_AFTER_RESET_MAX;
 
-/// The resets of one connection whose calls may still occupy memory.
+/// The calls of one connection that may occupy memory although they are cancelled.
 #[derive(Clone, Default)]
 pub(crate) struct Backlog(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    resets: usize,
+    has_reset: bool,
+    calls_after_reset: usize,
     suspects: usize,
     reader: Option<Waker>,
 }
@@ -39,7 +41,7 @@ impl Backlog {
     pub(crate) fn below_http<I>(&self, io: I) -> PacedIo<I> {
         PacedIo {
             io,
-            counter: ResetCounter::of_client(),
+            scanner: FrameScanner::of_client(),
             backlog: self.clone(),
         }
     }
@@ -49,14 +51,15 @@ impl Backlog {
     pub(crate) fn settle(&self) {
         let mut state = self.0.lock();
         if state.suspects == 0 {
-            state.resets = 0;
+            state.has_reset = false;
+            state.calls_after_reset = 0;
         }
     }
 
     /// Marks a new call if it has arrived among resets. hyper does not tell which call they mean.
     pub(crate) fn suspect(&self) -> Option<Suspect> {
         let mut state = self.0.lock();
-        if state.resets == 0 {
+        if !state.has_reset {
             return None;
         }
 
@@ -69,7 +72,7 @@ impl Backlog {
 
     fn poll_room(&self, context: &Context<'_>) -> Poll<()> {
         let mut state = self.0.lock();
-        if state.resets < RESETS_AT_ONCE_MAX {
+        if state.calls_after_reset < CALLS_AFTER_RESET_MAX {
             return Poll::Ready(());
         }
 
@@ -116,7 +119,7 @@ impl Drop for Suspect {
 /// A stream that is not read while its [`Backlog`] is full.
 pub(crate) struct PacedIo<I> {
     io: I,
-    counter: ResetCounter,
+    scanner: FrameScanner,
     backlog: Backlog,
 }
 
@@ -131,10 +134,14 @@ impl<I: AsyncRead + Unpin> AsyncRead for PacedIo<I> {
         let start = buf.filled().len();
         ready!(Pin::new(&mut self.io).poll_read(context, buf))?;
 
-        let resets = self.counter.count(&buf.filled()[start..]);
-        if resets > 0 {
-            self.backlog.0.lock().resets += resets;
-        }
+        let this = self.get_mut();
+        let mut state = this.backlog.0.lock();
+        let note = |kind| match kind {
+            RST_STREAM => state.has_reset = true,
+            HEADERS if state.has_reset => state.calls_after_reset += 1,
+            _ => {}
+        };
+        this.scanner.scan(&buf.filled()[start..], note);
         Poll::Ready(Ok(()))
     }
 }

@@ -14,8 +14,6 @@ use crate::authority::PREFACE;
 use crate::{Connection, http_server};
 
 const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const END_HEADERS: u8 = 4;
 
@@ -79,7 +77,9 @@ async fn serve(frames: impl Iterator<Item = Vec<u8>>) -> Arc<Calls> {
             Ok::<_, Infallible>(Response::new("done".to_owned()))
         }
     });
-    tokio::spawn(Connection::new(&http_server(), server, service));
+    let mut builder = http_server();
+    builder.http2().max_concurrent_streams(None);
+    tokio::spawn(Connection::new(&builder, server, service));
 
     let mut received = Vec::new();
     while !received.windows(4).any(|part| part == b"done") {
@@ -91,7 +91,7 @@ async fn serve(frames: impl Iterator<Item = Vec<u8>>) -> Arc<Calls> {
 
 #[tokio::test]
 async fn calls_that_were_cancelled_during_a_pause_cost_no_handler_and_not_the_connection() {
-    let calls = serve((0..30).map(call).chain((0..30).map(cancel))).await;
+    let calls = serve((0..1500).map(call).chain((0..1500).map(cancel))).await;
     assert_eq!(calls.handled.load(Ordering::Relaxed), 0);
 }
 
@@ -101,5 +101,5 @@ async fn any_number_of_cancelled_calls_takes_bounded_memory() {
 
     // The read that fills the backlog may bring as many again.
     let alive_max = calls.alive_max.load(Ordering::Relaxed);
-    assert!(alive_max <= 2 * RESETS_AT_ONCE_MAX, "{alive_max} calls");
+    assert!(alive_max <= 2 * CALLS_AFTER_RESET_MAX, "{alive_max} calls");
 }

@@ -23,7 +23,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use super::Account;
 use super::pacing::{Room, Turn};
 use super::usage::{READ_SIZE, Usage};
-use crate::resets::ResetCounter;
+use crate::resets::{FrameScanner, RST_STREAM};
 use crate::{NoMemory, OnWake};
 
 impl Account {
@@ -66,7 +66,7 @@ pub struct MeteredIo<I> {
     burst: usize,
     turn: Turn,
     room: Room,
-    sent_resets: ResetCounter,
+    sent: FrameScanner,
 }
 
 impl<I> MeteredIo<I> {
@@ -81,7 +81,7 @@ impl<I> MeteredIo<I> {
             burst: 0,
             turn: Turn::default(),
             room: Room::default(),
-            sent_resets: ResetCounter::of_server(),
+            sent: FrameScanner::of_server(),
         }
     }
 
@@ -104,7 +104,8 @@ impl<I> MeteredIo<I> {
         for slice in slices {
             let written = &slice[..size.min(slice.len())];
             size -= written.len();
-            resets += self.sent_resets.count(written);
+            let note = |kind| resets += usize::from(kind == RST_STREAM);
+            self.sent.scan(written, note);
         }
         if resets > 0 {
             self.account.charge_resets(resets);

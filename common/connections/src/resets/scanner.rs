@@ -1,15 +1,16 @@
-//! Counts the RST_STREAM frames in one direction of a connection, and finds none in HTTP/1.
+//! Finds the types of the frames in one direction of a connection, and finds none in HTTP/1.
 //!
 //! It reads only the length and the type of each frame, so it is cheap enough for every client.
 
 use crate::authority::PREFACE;
 
-const RST_STREAM: u8 = 3;
+pub(crate) const HEADERS: u8 = 1;
+pub(crate) const RST_STREAM: u8 = 3;
 /// The flags and the stream ID, which follow a frame's length and type.
 const HEAD_REST_SIZE: usize = 5;
 
 #[derive(Debug)]
-pub(crate) struct ResetCounter(Stage);
+pub(crate) struct FrameScanner(Stage);
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
@@ -28,7 +29,7 @@ enum Stage {
 
 const NEXT_FRAME: Stage = Stage::Head { seen: 0, length: 0 };
 
-impl ResetCounter {
+impl FrameScanner {
     pub(crate) fn of_client() -> Self {
         Self(Stage::Preface(PREFACE))
     }
@@ -37,9 +38,8 @@ impl ResetCounter {
         Self(Stage::Silent)
     }
 
-    /// Takes the next bytes, and returns how many resets begin in them.
-    pub(crate) fn count(&mut self, mut bytes: &[u8]) -> usize {
-        let mut resets = 0;
+    /// Takes the next bytes, and reports the type of each frame that begins in them.
+    pub(crate) fn scan(&mut self, mut bytes: &[u8], mut found: impl FnMut(u8)) {
         while let Some(&byte) = bytes.first() {
             let (taken, next) = match self.0 {
                 Stage::Http1 => break,
@@ -49,7 +49,7 @@ impl ResetCounter {
                 Stage::Silent if byte == 0 => (0, NEXT_FRAME),
                 Stage::Preface(_) | Stage::Silent => (0, Stage::Http1),
                 Stage::Head { seen: 3, length } => {
-                    resets += usize::from(byte == RST_STREAM);
+                    found(byte);
                     (1, Stage::Skip(HEAD_REST_SIZE + length))
                 }
                 Stage::Head { seen, length } => {
@@ -67,7 +67,6 @@ impl ResetCounter {
             bytes = &bytes[taken..];
             self.0 = next;
         }
-        resets
     }
 }
 
@@ -79,11 +78,14 @@ mod tests {
 
     /// The count is the same however the bytes are split.
     #[track_caller]
-    fn check(new: fn() -> ResetCounter, parts: &[&[u8]], expected: usize) {
+    fn check(new: fn() -> FrameScanner, parts: &[&[u8]], expected: usize) {
         let bytes = parts.concat();
         for size in [1, 2, 7, bytes.len()] {
-            let mut counter = new();
-            let resets: usize = bytes.chunks(size).map(|part| counter.count(part)).sum();
+            let mut scanner = new();
+            let mut resets = 0;
+            for part in bytes.chunks(size) {
+                scanner.scan(part, |kind| resets += usize::from(kind == RST_STREAM));
+            }
             assert_eq!(resets, expected, "in parts of {size} bytes");
         }
     }
@@ -91,16 +93,16 @@ mod tests {
     #[test]
     fn resets_count_but_data_that_looks_like_them_does_not() {
         let data = [b"\0\x01\x04\0\0\0\0\0\x01", &RESET.repeat(20)[..]].concat();
-        check(ResetCounter::of_client, &[PREFACE, RESET, &data, RESET], 2);
-        check(ResetCounter::of_server, &[RESET, &data, RESET], 2);
+        check(FrameScanner::of_client, &[PREFACE, RESET, &data, RESET], 2);
+        check(FrameScanner::of_server, &[RESET, &data, RESET], 2);
     }
 
     #[test]
     fn http1_has_no_resets() {
         let request = b"PRI / HTTP/1.1\r\n\r\nSM\r\n\r\n";
-        check(ResetCounter::of_client, &[request, RESET], 0);
+        check(FrameScanner::of_client, &[request, RESET], 0);
         check(
-            ResetCounter::of_server,
+            FrameScanner::of_server,
             &[b"HTTP/1.1 200\r\n\r\n", RESET],
             0,
         );
