@@ -350,6 +350,3 @@ pub(crate) const PLAN_RELEASE_SIZE_MAX: u64 = 64 << 20;
 pub(crate) const IDENTITY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The same while the store has no record of it.
 pub(crate) const IDENTITY_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-
-// Otherwise one controller alone would overflow its queue.
-const _: () = assert!(kontiki_controllers::limits::REQUESTS_AT_ONCE_MAX <= WAITING_PER_USER_MAX);

@@ -16,7 +16,7 @@ pub(crate) const PLANS_PER_CONTROLLER_MAX: usize = 64;
 pub(crate) const PLANS_PER_NAMESPACE_MAX: usize = 32;
 pub(crate) const PLANS_PER_CONTROLLER_AND_NAMESPACE_MAX: usize = 16;
 /// Concurrent requests of one batch, and writes of one controller in one namespace.
-pub const REQUESTS_AT_ONCE_MAX: usize = 32;
+pub(crate) const REQUESTS_AT_ONCE_MAX: usize = 32;
 /// Watch events buffered for each subscriber; a full buffer slows down the watch.
 pub(crate) const WATCHED_QUEUE_MAX: usize = 1024;
 /// A burst begins with this many changes of pods in a row, and ends with a pause of this length.

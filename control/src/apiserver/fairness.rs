@@ -27,7 +27,7 @@ pub(crate) use metrics::Rejection;
 pub(crate) use seats::{Outcome, Seats, Ticket};
 
 /// A limited priority level.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Level {
     name: Arc<str>,
     /// Concurrent requests; at least 1.
@@ -50,8 +50,8 @@ impl Level {
 }
 
 /// Identifies a flow within its level.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct FlowId {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct FlowId {
     /// A user or a namespace.
     distinguisher: Option<Arc<str>>,
     schema: Arc<str>,
@@ -65,4 +65,36 @@ pub(crate) struct Flow {
     /// The namespace that is written to. Empty for requests that no webhook of a namespace can hold
     /// up.
     namespace: String,
+}
+
+impl Flow {
+    /// The queues that a request of this flow joins, narrowest first, and how much of each our own
+    /// clients may fill. A level that rejects has none.
+    pub(crate) fn own_shares(self) -> impl Iterator<Item = (Queue, usize)> {
+        let Self {
+            level,
+            id,
+            namespace,
+        } = self;
+        // A quarter stays free for add-ons, whose accounts are in the controllers' level.
+        let of_level = level.waiting_max - level.waiting_max / 4;
+
+        let shares = [
+            (
+                Queue::Namespace(level.clone(), id.clone(), namespace),
+                level.queue_length_max,
+            ),
+            (Queue::Flow(level.clone(), id), level.waiting_per_flow_max),
+            (Queue::Level(level), of_level),
+        ];
+        shares.into_iter().filter(|(_, size)| *size > 0)
+    }
+}
+
+/// Waiting requests that have a common limit. With other limits, it is another queue.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Queue {
+    Namespace(Arc<Level>, FlowId, String),
+    Flow(Arc<Level>, FlowId),
+    Level(Arc<Level>),
 }

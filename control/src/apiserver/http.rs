@@ -25,6 +25,7 @@ mod local_volumes;
 mod metrics;
 mod monitoring;
 mod negotiate;
+mod own_shares;
 mod panics;
 mod protobuf;
 mod resources;
@@ -68,6 +69,7 @@ use self::history::History;
 pub(crate) use self::join::JoinConfig;
 use self::join::Joins;
 use self::monitoring::Monitoring;
+use self::own_shares::OwnShares;
 use self::resources::Resources;
 use self::upgrade::Upgrades;
 use super::api::{Api, Undecryptable, WriteOptions, core_kind};
@@ -180,6 +182,7 @@ struct Inner {
     // What every request passes.
     audit: Option<AuditLog>,
     seats: Arc<seats::SeatQueue>,
+    own_shares: OwnShares,
     large_bodies: Arc<large_bodies::LargeBodies>,
     requests: Arc<metrics::RequestMetrics>,
     pace: Arc<Announcer>,
@@ -346,6 +349,7 @@ impl HttpServer {
             documents,
             audit,
             seats: Arc::default(),
+            own_shares: OwnShares::default(),
             large_bodies: Arc::default(),
             requests,
             pace,
@@ -382,15 +386,21 @@ impl HttpServer {
         &self.inner.identity
     }
 
-    /// An in-process client that acts as `user`.
+    /// An in-process client that acts as `user`, and keeps within its [`own_shares`].
     #[allow(clippy::disallowed_methods)]
     pub(crate) fn in_process_client(&self, user: User) -> kube::Client {
         let server = self.clone();
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
             let server = server.clone();
-            let peer = Peer::InProcess(user.clone());
+            let user = user.clone();
             async move {
                 let method = request.method().clone();
+                let uri = request.uri().clone();
+                let inner = server.inner.clone();
+                let shares = &inner.own_shares;
+                let _permits = shares.acquire(&inner.seats, &user, &method, &uri).await;
+
+                let peer = Peer::InProcess(user);
                 let started = std::time::Instant::now();
                 let response = server.handle(request.map(Body::new), peer).await;
                 let code = response.status();

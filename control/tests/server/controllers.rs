@@ -388,6 +388,38 @@ async fn a_deleted_namespace_is_emptied_and_removed() {
 }
 
 #[tokio::test]
+async fn no_request_of_a_controller_is_refused_when_many_namespaces_are_deleted() {
+    let cluster = TestCluster::start(|_| {}).await;
+    let names: Vec<String> = (0..40).map(|number| format!("n{number}")).collect();
+    for name in &names {
+        let namespace = json!({"metadata": {"name": name, "labels": {"brief": "true"}}});
+        cluster.create_cluster_scoped::<Namespace>(namespace).await;
+    }
+
+    let namespaces: Api<Namespace> = Api::all(cluster.client());
+    let options = DeleteParams::default();
+    let deletions = names.iter().map(|name| namespaces.delete(name, &options));
+    futures::future::try_join_all(deletions).await.unwrap();
+    let brief = ListParams::default().labels("brief");
+    eventually("the namespaces are gone", async || {
+        namespaces.list(&brief).await.unwrap().items.is_empty()
+    })
+    .await;
+
+    let request = http::Request::get("/metrics").body(Vec::new()).unwrap();
+    let metrics = cluster.client().request_text(request).await.unwrap();
+    let refused: Vec<&str> = metrics
+        .lines()
+        .filter(|line| line.starts_with("apiserver_flowcontrol_rejected_requests_total"))
+        .collect();
+    assert!(!refused.is_empty(), "{metrics}");
+    assert!(
+        refused.iter().all(|line| line.ends_with(" 0")),
+        "{refused:#?}"
+    );
+}
+
+#[tokio::test]
 async fn an_unschedulable_pod_reports_why_and_is_retried() {
     let cluster = TestCluster::start(|_| {}).await;
     let _node = FakeNode::start(&cluster, "n1").await;

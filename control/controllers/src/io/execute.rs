@@ -69,8 +69,8 @@ pub(crate) struct Executor {
     client: Client,
     events: EventRecorder,
     signer: Option<Signer>,
-    /// The permits for writes, by namespace. Many plans together would overflow the API server's
-    /// queue, get 429, and back off.
+    /// The permits for writes, by namespace. A namespace whose writes hang then takes only a small
+    /// part of the controller's share of the API server.
     writes: Semaphores<String>,
 }
 
@@ -707,7 +707,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn many_plans_in_one_namespace_fit_into_the_queue_of_the_api_server() {
+    async fn many_plans_in_one_namespace_share_its_permits_for_writes() {
         let (sent, reached) = (Arc::new(AtomicUsize::new(0)), Arc::new(Notify::new()));
         let (count, last) = (sent.clone(), reached.clone());
         let api = tower::service_fn(move |request: Request<Body>| {

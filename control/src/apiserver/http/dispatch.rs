@@ -427,7 +427,7 @@ pub(super) fn timeout(parameter: Option<&str>) -> Result<Duration, ApiError> {
     Ok(wanted.min(limits::REQUEST_TIMEOUT_MAX))
 }
 
-fn resource_request<'a>(
+pub(super) fn resource_request<'a>(
     path: &'a ResourcePath,
     verb: Verb,
     fields: Option<&'a FieldSelector>,
