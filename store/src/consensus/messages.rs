@@ -28,10 +28,6 @@ impl AppendEntriesResponse {
         *self == Self::Success
     }
 
-    pub fn is_conflict(&self) -> bool {
-        *self == Self::Conflict
-    }
-
     pub(super) fn from_core(result: AppendResult<Types>) -> Self {
         match result {
             Ok(_) => Self::Success,
@@ -101,10 +97,6 @@ impl VoteResponse {
         }
     }
 
-    pub fn is_granted_to(&self, candidate: &Vote) -> bool {
-        self.vote_granted && self.vote == *candidate
-    }
-
     pub(super) fn from_core(response: raft::VoteResponse<Types>) -> Self {
         let raft::VoteResponse {
             vote,
@@ -135,11 +127,6 @@ impl TransferLeaderRequest {
             to_node_id,
             last_log_id,
         }
-    }
-
-    #[allow(clippy::wrong_self_convention, reason = "a name of release 0.5.0")]
-    pub fn from_leader(&self) -> &Vote {
-        &self.from_leader
     }
 
     pub fn to_node_id(&self) -> &MemberId {
