@@ -78,6 +78,9 @@ pub const STALL_CHECK_BYTES: usize = 256 << 10;
 
 /// Keys visited by a reader per acquisition of the index lock.
 pub const INDEX_SLICE_KEYS: usize = 1000;
+/// Counts at past revisions that are remembered, one for each list in progress. The least recently
+/// used is dropped, and its list counts again.
+pub(crate) const COUNTS_KEPT: usize = 256;
 /// Largest record cached in the index; larger ones are read from RocksDB.
 pub const CACHED_RECORD_BYTES_MAX: usize = 4 << 10;
 /// Leaves pruned by the compactor per acquisition of the index lock.

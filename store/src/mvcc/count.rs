@@ -16,13 +16,11 @@ use super::entry::Entry;
 use super::index::{At, Index};
 use super::interval::{Bounds, Interval};
 use super::tree::{LEAF_ENTRIES_MAX, Order, Searched, Summary, Visitor};
+use crate::limits::COUNTS_KEPT;
 
 /// Steps after which a count turns to the remembered ones. The two ends of a range take up to a
 /// leaf each.
 const DIRECT_STEPS_MAX: usize = 4 * LEAF_ENTRIES_MAX;
-/// Counts that are remembered, one for each list in progress. The least recently used is dropped,
-/// and its list counts again.
-const COUNTS_KEPT: usize = 256;
 /// The count of a range with longer keys is not remembered.
 const KEPT_KEY_BYTES_MAX: usize = 8 << 10;
 
