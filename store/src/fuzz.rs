@@ -161,7 +161,7 @@ fn wal(data: &[u8]) -> bool {
 
 /// The input as frames from a peer, and each body as every message.
 fn peer(data: &[u8]) -> bool {
-    let mut frames = FrameReader::new(data);
+    let mut frames = FrameReader::new(data, &Default::default());
     let mut accepted = false;
     while let Some(Ok(Some(frame))) = frames.next(drop).now_or_never() {
         let body = frame.body;

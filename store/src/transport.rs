@@ -177,6 +177,9 @@ pub trait Service: Send + Sync + 'static {
 
     fn disconnected(&self, member: MemberId);
 
+    /// A part of an append has arrived from `member`.
+    fn receives_entries(&self, _member: MemberId) {}
+
     /// Whether `member` was removed from the cluster. An unknown id is accepted, because this
     /// member may lag behind the change that added it.
     fn is_removed(&self, member: MemberId) -> bool;

@@ -66,8 +66,10 @@ async fn stays_congested(replica: &Replica, client: &Client) -> bool {
     // Plain silence is left to the election timer, which knows about hiccups.
     let received = client.traffic().received_bytes.get() - received_before;
     let is_alive = received > 0 || link().latest() > delay_max;
-    // A link that is full of entries is at work, and a successor would fill its own.
-    let is_trickle =
-        Duration::from_millis(1000 * received / PEER_BYTES_PER_SECOND_MIN) < started.elapsed();
+    // A link that is full of entries is at work, and a successor would fill its own. The followers
+    // share it, and not evenly.
+    let followers = replica.member_ids().len().max(2) as u64 - 1;
+    let share = PEER_BYTES_PER_SECOND_MIN / (2 * followers);
+    let is_trickle = Duration::from_millis(1000 * received / share) < started.elapsed();
     is_alive && is_trickle
 }

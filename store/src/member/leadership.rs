@@ -4,7 +4,11 @@
 //! report a stale leader forever, and a leader without a quorum would report itself. So a leader is
 //! only reported while a follower has heard from it, or the leader from a quorum, within two
 //! election timeouts.
+//!
+//! On a slow link, heartbeats wait behind the leader's own entries, or are dropped. So the parts of
+//! an append count as contact too, and on the leader their receipts.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,9 +20,10 @@ use super::replica::Replica;
 use crate::consensus::raft::ServerState;
 use crate::consensus::types::Vote;
 use crate::error::StoreError;
-use crate::ids::Term;
+use crate::ids::{MemberId, Term};
 use crate::io::time::{Instant, sleep, timeout};
 use crate::limits::{AWAITED_ELECTIONS, SILENT_ELECTIONS};
+use crate::transport::Lane;
 
 /// The last message from the current leader.
 pub(super) struct Contact {
@@ -82,6 +87,14 @@ impl Contact {
         }
     }
 
+    /// Records a part of an append, whose vote is not known yet.
+    pub(super) fn heard_part_from(&self, member: MemberId) {
+        let vote = self.replica.raft.vote();
+        if vote.committed && vote.leader_id.node_id == member {
+            self.heard_from(&vote);
+        }
+    }
+
     pub(super) fn last_heard(&self) -> Instant {
         self.replica.started + Duration::from_millis(self.heard.load(Ordering::Relaxed))
     }
@@ -92,10 +105,23 @@ impl Contact {
             return None;
         }
         let ago = self.replica.raft.quorum_silent_for();
-        Some(
-            ago.and_then(|ago| Instant::now().checked_sub(ago))
-                .unwrap_or(self.replica.started),
-        )
+        let answered = ago.and_then(|ago| Instant::now().checked_sub(ago));
+        let acknowledged = answered.max(self.last_receipts_of_quorum(raft));
+        Some(acknowledged.unwrap_or(self.replica.started))
+    }
+
+    fn last_receipts_of_quorum(&self, raft: &ServerState) -> Option<Instant> {
+        let last_receipt = |voter| {
+            if voter == self.replica.config.id {
+                return Some(Instant::now());
+            }
+            let appends = self.replica.clients.open_connection(voter, Lane::Append)?;
+            appends.last_receipt()
+        };
+
+        let mut times: Vec<_> = raft.membership.voter_ids().map(last_receipt).collect();
+        times.sort_unstable_by_key(|time| Reverse(*time));
+        *times.get(times.len() / 2)?
     }
 
     /// The longest election timeout, as widened by recent hiccups and by distance.

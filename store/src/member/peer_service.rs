@@ -77,6 +77,12 @@ impl Service for PeerService {
         }
     }
 
+    fn receives_entries(&self, member: MemberId) {
+        if let Some(parts) = self.0.upgrade() {
+            parts.contact.heard_part_from(member);
+        }
+    }
+
     fn is_removed(&self, member: MemberId) -> bool {
         let Some(parts) = self.0.upgrade() else {
             return false;

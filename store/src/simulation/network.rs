@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
 use super::executor::{between, now, wake_at};
-use super::time::sleep;
+use super::time::{reach, sleep};
 use crate::io::network::{Listener, Network, Stream};
 use crate::url::Address;
 
@@ -46,6 +46,8 @@ struct State {
     /// The bottlenecks, with the time at which each ends.
     bottlenecks: BTreeMap<Link, (Bottleneck, Duration)>,
     wires: BTreeMap<Link, Arc<Mutex<Wire>>>,
+    /// How much a connection may queue at a [`Wire`], where the others then wait behind it.
+    wire_queue: Duration,
     /// The bytes that have been sent over each link.
     carried: BTreeMap<Link, u64>,
     listeners: BTreeMap<usize, mpsc::UnboundedSender<Socket>>,
@@ -191,6 +193,10 @@ impl Switch {
         output
     }
 
+    pub(super) fn set_wire_queue(&self, length: Duration) {
+        self.0.lock().wire_queue = length;
+    }
+
     /// The bytes that have been sent over these links so far.
     pub(super) fn carried(&self, links: &[Link]) -> u64 {
         let carried = &self.0.lock().carried;
@@ -289,6 +295,10 @@ impl Switch {
     }
 
     async fn cross(&self, link: Link, dialed: Link) {
+        if let Some(wire) = self.wire(link) {
+            let passed = wire.lock().busy_until;
+            reach(passed).await;
+        }
         sleep(self.travel_time(link)).await;
         while self.is_blocked(link, dialed) {
             sleep(RETRANSMIT).await;
@@ -404,13 +414,14 @@ impl Socket {
             return Poll::Pending;
         }
 
+        let turn = pipe
+            .busy_until
+            .saturating_sub(self.switch.0.lock().wire_queue);
         match self.switch.wire(pipe.link) {
             None => Poll::Ready(room),
-            Some(wire) if pipe.busy_until <= now() => {
-                Poll::Ready(room.min(wire.lock().turn_bytes()))
-            }
+            Some(wire) if turn <= now() => Poll::Ready(room.min(wire.lock().turn_bytes())),
             Some(_) => {
-                wake_at(pipe.busy_until, context.waker().clone());
+                wake_at(turn, context.waker().clone());
                 Poll::Pending
             }
         }

@@ -115,6 +115,31 @@ fn an_append_does_not_time_out_while_its_bytes_arrive() {
 }
 
 #[test]
+fn a_leader_stays_while_its_own_entries_fill_the_queue_of_its_link() {
+    for (queue_ms, value_bytes) in [(500, 100_000), (1000, MEGABYTE)] {
+        check_on(roomy(), async move |cluster, [leader, ..]| {
+            cluster
+                .switch
+                .set_wire_queue(Duration::from_millis(queue_ms));
+            let load = Load {
+                bytes_per_second: SLOWEST_BYTES_PER_SECOND,
+                value_bytes,
+                copies: 2,
+            };
+            let writes = load.offer(|| leader.clone(), 20 * MOMENT);
+
+            let term = cluster.term();
+            let [from_leader, _] = leader.links();
+            let switch = &cluster.switch;
+            switch
+                .share(&from_leader, load.bytes_per_second, writes)
+                .await;
+            cluster.term() == term
+        });
+    }
+}
+
+#[test]
 fn a_burst_that_fits_is_not_refused() {
     check_on(roomy(), async |_, [leader, follower, _]| {
         let burst = [&leader, &follower].into_iter().cycle().take(24);

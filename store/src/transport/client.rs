@@ -545,6 +545,11 @@ impl Ordered {
         self.0.call_unless_silent(kind, body, limit)
     }
 
+    /// When the member last confirmed a part of a large call.
+    pub(crate) fn last_receipt(&self) -> Option<Instant> {
+        self.0.last_receipt()
+    }
+
     /// Whether the other end knows this protocol.
     pub(crate) fn speaks(&self, protocol: u16) -> bool {
         self.0.versions.protocol_max >= protocol

@@ -27,7 +27,7 @@ use crate::cluster::versions::Versions;
 use crate::codec;
 use crate::io::network::Stream;
 use crate::io::task::spawn;
-use crate::io::time::sleep;
+use crate::io::time::{Instant, sleep};
 use crate::limits::{PEER_BACKLOG_TIME_MAX, PEER_BYTES_PER_SECOND_MIN, PEER_CALLS_WAITING};
 use crate::metrics::PeerTraffic;
 
@@ -48,6 +48,7 @@ struct Waiting {
     signs_of_life: u64,
     /// The sum of the receipts since [`Connection::take_receipts`].
     confirmed_bytes: u64,
+    last_receipt: Option<Instant>,
 }
 
 /// A connection, closed on drop.
@@ -76,13 +77,10 @@ impl Connection {
         });
 
         let from_reader = waiting.clone();
-        let received = traffic.received_bytes.clone();
+        let frames = FrameReader::new(read, &traffic);
         let (reader, abortion) = AbortHandle::new_pair();
         spawn(async move {
-            let receiving = Abortable::new(
-                receive(FrameReader::new(read), &from_reader, &received),
-                abortion,
-            );
+            let receiving = Abortable::new(receive(frames, &from_reader), abortion);
             close(
                 &from_reader,
                 &receiving
@@ -115,6 +113,10 @@ impl Connection {
     /// The bytes of large calls that have got through since the last call of this.
     pub(super) fn take_receipts(&self) -> u64 {
         std::mem::take(&mut self.waiting.lock().confirmed_bytes)
+    }
+
+    pub(super) fn last_receipt(&self) -> Option<Instant> {
+        self.waiting.lock().last_receipt
     }
 
     /// Returns once nothing has arrived for `limit`, and for as long as the slowest link needs for
@@ -220,7 +222,6 @@ impl Drop for Disposable {
 async fn receive(
     mut frames: FrameReader<impl tokio::io::AsyncRead + Unpin>,
     waiting: &Mutex<Waiting>,
-    received: &IntCounter,
 ) -> String {
     loop {
         let frame = match frames.next(|_| waiting.lock().signs_of_life += 1).await {
@@ -228,11 +229,11 @@ async fn receive(
             Ok(None) => return "closed by the peer".to_owned(),
             Err(error) => return error.to_string(),
         };
-        received.inc_by(frame.wire_bytes());
         if frame.number == RECEIPT {
             let bytes: u64 = codec::decode(&frame.body).unwrap_or_default();
             let mut waiting = waiting.lock();
             waiting.confirmed_bytes = waiting.confirmed_bytes.saturating_add(bytes);
+            waiting.last_receipt = Some(Instant::now());
             waiting.signs_of_life += 1;
             continue;
         }

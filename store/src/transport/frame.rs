@@ -4,10 +4,12 @@
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prometheus::IntCounter;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
 use crate::limits::PEER_FRAME_BYTES_MAX;
+use crate::metrics::PeerTraffic;
 
 const HEADER: usize = 13;
 /// Larger bodies are written directly; smaller frames are copied into one write.
@@ -38,14 +40,17 @@ pub(crate) struct FrameReader<R> {
     buffer: BytesMut,
     /// The size of the latest read, until it has been reported as a part.
     unreported_bytes: u64,
+    /// Counts bytes as they arrive, which on a slow link is long before their frame is complete.
+    received: IntCounter,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(crate) fn new(stream: R) -> Self {
+    pub(crate) fn new(stream: R, traffic: &PeerTraffic) -> Self {
         Self {
             stream,
             buffer: BytesMut::new(),
             unreported_bytes: 0,
+            received: traffic.received_bytes.clone(),
         }
     }
 
@@ -73,6 +78,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 };
             }
             self.unreported_bytes = read as u64;
+            self.received.inc_by(read as u64);
         }
     }
 }
@@ -177,7 +183,7 @@ mod tests {
                 .unwrap();
         }
         drop(queue);
-        let mut reader = FrameReader::new(far);
+        let mut reader = FrameReader::new(far, &PeerTraffic::default());
         for (number, size) in sizes.into_iter().enumerate() {
             let frame = reader.next(drop).await.unwrap().unwrap();
             assert_eq!(
@@ -203,7 +209,7 @@ mod tests {
             })
             .await
             .unwrap();
-        let mut reader = FrameReader::new(far);
+        let mut reader = FrameReader::new(far, &PeerTraffic::default());
 
         assert!(
             tokio::time::timeout(std::time::Duration::from_secs(60), reader.next(drop))
@@ -215,7 +221,10 @@ mod tests {
     #[tokio::test]
     async fn an_oversized_frame_is_rejected() {
         let bytes = u32::MAX.to_le_bytes().to_vec();
-        let mut reader = FrameReader::new(std::io::Cursor::new([bytes, vec![0; 20]].concat()));
+        let mut reader = FrameReader::new(
+            std::io::Cursor::new([bytes, vec![0; 20]].concat()),
+            &PeerTraffic::default(),
+        );
         assert_eq!(
             reader.next(drop).await.unwrap_err().kind(),
             io::ErrorKind::InvalidData

@@ -18,7 +18,7 @@ use super::admission::Admission;
 use super::connection::{DONE, RECEIPT, REFUSED};
 use super::frame::{Frame, FrameReader, write_frames};
 use super::slots::Slot;
-use super::{Answer, JOINER, Kind, Service, handshake, status_pages};
+use super::{Answer, JOINER, Kind, Lane, Service, handshake, status_pages};
 use crate::codec;
 use crate::io::network::{Listener, Stream};
 use crate::io::task::{FuturesUnordered, spawn};
@@ -152,7 +152,7 @@ async fn receive(
     }
 
     let traffic = service.traffic(member);
-    match run_calls(stream, member, &*service, &traffic).await {
+    match run_calls(stream, member, lane, &*service, &traffic).await {
         Ok(()) => tracing::debug!(%member, ?lane, "member disconnected"),
         Err(error) => {
             traffic.received_failures.inc();
@@ -220,11 +220,12 @@ impl Future for Running {
 async fn run_calls(
     stream: Box<dyn Stream>,
     member: crate::ids::MemberId,
+    lane: Lane,
     service: &dyn Service,
     traffic: &PeerTraffic,
 ) -> io::Result<()> {
     let (read, write) = tokio::io::split(stream);
-    let mut frames = FrameReader::new(read);
+    let mut frames = FrameReader::new(read, traffic);
     // All of a follower's proposals may be refused at once.
     let (out, queue) = mpsc::channel(PEER_CALLS_WAITING + PROPOSALS_MAX);
     let writer = write_frames(write, queue);
@@ -234,7 +235,11 @@ async fn run_calls(
 
     let mut receipt_due = Instant::now();
     let mut unconfirmed_bytes = 0;
-    let mut send_receipt = |bytes| {
+    let mut note_part = |bytes| {
+        if lane == Lane::Append {
+            service.receives_entries(member);
+        }
+
         unconfirmed_bytes += bytes;
         if Instant::now() >= receipt_due && !planted!(ReceiptsNotSent) {
             receipt_due = Instant::now() + PEER_RECEIPT_INTERVAL;
@@ -253,9 +258,8 @@ async fn run_calls(
                     send(&out, sent, answer)?;
                 }
             }
-            frame = frames.next(&mut send_receipt), if running.len() < PEER_CALLS_RUNNING => {
+            frame = frames.next(&mut note_part), if running.len() < PEER_CALLS_RUNNING => {
                 let Some(frame) = frame? else { return Ok(()) };
-                traffic.received_bytes.inc_by(frame.wire_bytes());
                 let Frame { tag, number, body } = frame;
                 let kind = Kind::from_number(tag)
                     .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("unknown kind of call {tag}")))?;
