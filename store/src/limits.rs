@@ -338,9 +338,11 @@ pub const APPEND_ENTRIES_MAX: u64 = 4096;
 pub const PROPOSALS_MAX: usize = 16_384;
 /// The same for their bytes.
 pub(crate) const PROPOSAL_BYTES_MAX: usize = 256 << 20;
-/// Time, to which round trips are added, that a write should take from its admission to its commit.
-/// A write that has to wait is refused unless it can commit within twice that.
+/// Time that a write should take from its admission to its commit. A write that has to wait is
+/// refused unless it can commit within twice that.
 pub(crate) const WRITE_LATENCY_TARGET: Duration = Duration::from_millis(1500);
+/// A round trip is added to it, up to this one, so that a write still ends within its timeout.
+pub(crate) const WRITE_DISTANCE_MAX: Duration = Duration::from_millis(500);
 /// Bytes of writes that may be in flight on a path of which nothing is known; more wait. The
 /// slowest link needs a few seconds for them. A replication stream starts with the same window.
 pub(crate) const WRITE_WINDOW_MIN: usize = 256 << 10;

@@ -12,7 +12,7 @@ use super::backlog::{Backlog, End, Flight, Place, Verdict};
 use super::replica::Replica;
 use crate::error::StoreError;
 use crate::io::time::{Instant, sleep, timeout};
-use crate::limits::{LEADER_RETRY_PAUSE, WRITE_LATENCY_TARGET};
+use crate::limits::{LEADER_RETRY_PAUSE, WRITE_DISTANCE_MAX, WRITE_LATENCY_TARGET};
 
 /// What an entry costs in an append and in the log, beyond its command.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
@@ -58,7 +58,10 @@ impl Intake {
     }
 
     async fn offer(&self, bytes: usize) -> Result<Permit, StoreError> {
-        let target = self.replica.links.stretch(WRITE_LATENCY_TARGET);
+        // Not the present round trip, which grows with the very queues that this bounds.
+        let distance = self.replica.links.farthest_without_queues();
+        let target = WRITE_LATENCY_TARGET + distance.min(WRITE_DISTANCE_MAX);
+
         let mut turn = None;
         let waiter = || {
             let (sender, receiver) = oneshot::channel();
@@ -119,6 +122,14 @@ impl Permit {
     /// Ends the flight, whose latency then counts as a measurement.
     pub(super) fn committed(mut self) {
         self.end = End::Committed;
+    }
+
+    /// Keeps the room of a write that the path had no room for, as long as a commit should take.
+    pub(super) fn linger(self, replica: &Replica) {
+        replica.tasks.spawner().spawn(async move {
+            sleep(WRITE_LATENCY_TARGET).await;
+            drop(self);
+        });
     }
 }
 

@@ -206,6 +206,12 @@ impl Links {
             .unwrap_or_default()
     }
 
+    pub(super) fn farthest_without_queues(&self) -> Duration {
+        let links = self.0.lock();
+        let bases = links.values().filter_map(|link| link.base);
+        bases.max().unwrap_or_default()
+    }
+
     /// A timeout that suits a LAN, extended by the round trips of the slowest call.
     pub(super) fn stretch(&self, timeout: Duration) -> Duration {
         timeout + CALL_ROUND_TRIPS * self.farthest()

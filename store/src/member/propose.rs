@@ -235,7 +235,8 @@ impl Proposer {
                 self.wait_to_retry(None, deadline).await?;
                 continue;
             }
-            let permit = self.intake.enter(bytes).await;
+            let permit = timeout_at(deadline, self.intake.enter(bytes)).await;
+            let permit = permit.unwrap_or(Err(StoreError::Timeout));
             let permit = permit.map_err(WriteError::NotApplied)?;
             let Some(leader) = self.replica.leader() else {
                 continue;
@@ -302,8 +303,12 @@ impl Proposer {
         let replica = self.replica.clone();
         let forwarded = async move {
             let attempt = forward(&replica, leader, &mut request, deadline).await;
-            if matches!(attempt, Attempt::Answered(_)) {
-                permit.committed();
+            match attempt {
+                Attempt::Answered(_) => permit.committed(),
+                // Otherwise the next write would follow at once, and fill the link in vain.
+                Attempt::Overloaded => permit.linger(&replica),
+                Attempt::Unknown if Instant::now() >= deadline => permit.linger(&replica),
+                Attempt::Rejected | Attempt::Unknown | Attempt::Abandoned(_) => {}
             }
             (attempt, request)
         };

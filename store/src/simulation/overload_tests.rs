@@ -139,6 +139,30 @@ fn a_leader_stays_while_its_own_entries_fill_the_queue_of_its_link() {
     }
 }
 
+/// The queues lengthen the round trips, which must not lengthen the queues.
+#[test]
+fn writes_work_soon_after_all_members_have_filled_their_links() {
+    check_on(roomy(), async |cluster, machines| {
+        let switch = &cluster.switch;
+        switch.set_wire_queue(Duration::from_millis(500));
+        let load = Load {
+            bytes_per_second: SLOWEST_BYTES_PER_SECOND,
+            value_bytes: 8_000,
+            copies: 2,
+        };
+
+        let trial = async {
+            load.offer(|| cluster.any(), 15 * MOMENT).await;
+            let writes = join_all(machines.iter().map(|machine| await_small_write(machine)));
+            timeout(7 * MOMENT, writes).await.is_ok()
+        };
+        let [first, second, third] = machines.each_ref().map(|it| it.links()[0].clone());
+        let trial = switch.share(&first, load.bytes_per_second, trial);
+        let trial = switch.share(&second, load.bytes_per_second, trial);
+        switch.share(&third, load.bytes_per_second, trial).await
+    });
+}
+
 #[test]
 fn a_burst_that_fits_is_not_refused() {
     check_on(roomy(), async |_, [leader, follower, _]| {
