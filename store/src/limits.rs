@@ -352,6 +352,8 @@ pub(crate) const WRITE_WINDOW_MAX: usize = 8 << 20;
 pub(crate) const WRITE_WINDOW_LIFETIME_MIN: Duration = Duration::from_millis(100);
 /// Time without load after which a member forgets that a path was slow.
 pub(crate) const PACE_LIFETIME: Duration = Duration::from_secs(2);
+/// For this long after an idle time, writes wait although the path was slow before.
+pub(crate) const PACE_GRACE: Duration = Duration::from_millis(100);
 /// Writes up to this size pass those that wait, while fewer bytes than the reserve are in flight.
 pub(crate) const SMALL_WRITE_BYTES: usize = 16 << 10;
 pub(crate) const SMALL_WRITES_RESERVE: usize = 64 << 10;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use self::capacity::Capacity;
 use crate::io::time::Instant;
 use crate::limits::{
-    PROPOSAL_BYTES_MAX, PROPOSALS_MAX, SMALL_WRITE_BYTES, SMALL_WRITES_RESERVE,
+    PACE_GRACE, PROPOSAL_BYTES_MAX, PROPOSALS_MAX, SMALL_WRITE_BYTES, SMALL_WRITES_RESERVE,
     WRITE_LATENCY_TARGET,
 };
 
@@ -28,6 +28,8 @@ pub(super) struct Backlog<W> {
     small_in_flight: usize,
     /// The last commit, or the admission that ended an idle time.
     advanced: Instant,
+    /// That admission.
+    resumed: Instant,
     capacity: Capacity,
 
     waiting: BTreeMap<Place, Waiting<W>>,
@@ -74,6 +76,7 @@ impl<W> Backlog<W> {
             in_flight: 0,
             small_in_flight: 0,
             advanced: now,
+            resumed: now,
             capacity: Capacity::unknown(now),
             waiting: BTreeMap::new(),
             waiting_bytes: 0,
@@ -111,7 +114,10 @@ impl<W> Backlog<W> {
 
         let is_full =
             self.waiting.len() >= PROPOSALS_MAX || self.waiting_bytes >= PROPOSAL_BYTES_MAX;
-        if is_full || self.misses(due, self.in_flight + self.waiting_bytes + bytes) {
+        // The path may have become fast while it was idle, which the first commit will show.
+        let is_hopeless = now >= self.resumed + PACE_GRACE
+            && self.misses(due, self.in_flight + self.waiting_bytes + bytes);
+        if is_full || is_hopeless {
             return Verdict::Refused;
         }
 
@@ -169,6 +175,7 @@ impl<W> Backlog<W> {
     fn admit(&mut self, bytes: usize, now: Instant) -> Flight {
         if self.in_flight == 0 {
             self.advanced = now;
+            self.resumed = now;
         }
 
         self.in_flight += bytes;
@@ -283,8 +290,19 @@ mod tests {
         path.rounds(1, 8000);
 
         path.admit(60 * MEGABYTE, 8100);
-        assert_eq!(path.offer(MEGABYTE, 8100), Verdict::Refused);
-        assert_eq!(path.offer(100, 8100), Verdict::Refused);
+        assert_eq!(path.offer(MEGABYTE, 8200), Verdict::Refused);
+        assert_eq!(path.offer(100, 8200), Verdict::Refused);
+    }
+
+    #[test]
+    fn a_path_that_has_just_become_fast_takes_a_whole_burst() {
+        let mut path = Path::idle();
+        path.rounds(1, 8000);
+
+        let first = path.admit(MEGABYTE, 8100);
+        assert!((0..20).all(|_| path.waits(MEGABYTE, 8100)));
+        path.commit(vec![first], 8110);
+        assert!((0..20).all(|_| path.waits(MEGABYTE, 8200)));
     }
 
     #[test]
