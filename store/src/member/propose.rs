@@ -11,12 +11,12 @@
 //! learns which grants and changes of authentication are in its log, but not applied yet. Before
 //! each attempt, here and on the leader, a write needs a permit of the [`Intake`].
 
+mod forward;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures::FutureExt as _;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
@@ -24,19 +24,17 @@ use super::deadlines::{Deadlines, Ticket};
 use super::intake::{Intake, Permit};
 use super::pending::Pending;
 use super::recall::Recalls;
-use super::refusal::Refusal;
-use super::replica::{Leader, Replica, until};
+use super::replica::{Leader, Replica};
 use crate::auth::Caller;
 use crate::command::{Command, Reply, Response, Subject};
 use crate::consensus::raft::Outcome;
 use crate::consensus::requests::{self, Request, Requests};
 use crate::consensus::types::{CommandBytes, LeaderId};
 use crate::error::{StoreError, WriteError};
-use crate::ids::{MemberId, Term};
+use crate::ids::Term;
 use crate::io::clock::Stopwatch;
 use crate::io::time::{Instant, sleep_until, timeout_at};
 use crate::limits::PEER_BYTES_PER_SECOND_MIN;
-use crate::transport::{Deferred, Kind, Lane, PeerError};
 
 /// A [`Reply`] whose error says whether the command may still take effect.
 pub(crate) type Proposed = Result<Response, WriteError>;
@@ -67,35 +65,9 @@ impl From<Outcome> for Attempt {
     }
 }
 
-/// The leader's answers to a forwarded proposal that was not applied. For one that was, it sends
-/// none: the proposer gets the reply from its own state machine.
-const REJECTED: &[u8] = &[1];
-const UNKNOWN: &[u8] = &[2];
-const OVERLOADED: &[u8] = &[3];
-
 /// How long the slowest link needs for a command: to the leader, and from there to two followers.
 fn crossing_time(bytes: usize) -> Duration {
     Duration::from_millis(3 * bytes as u64 * 1000 / PEER_BYTES_PER_SECOND_MIN)
-}
-
-/// Encodes a forwarded proposal, valid only for this leadership.
-fn encode_forward(leader: LeaderId, command: &CommandBytes) -> Bytes {
-    let mut body = BytesMut::with_capacity(16 + command.0.len());
-    body.put_u64_le(leader.term);
-    body.put_u64_le(leader.node_id.0);
-    body.extend_from_slice(&command.0);
-    body.freeze()
-}
-
-fn decode_forward(mut body: Bytes) -> Option<(LeaderId, CommandBytes)> {
-    if body.len() < 16 {
-        return None;
-    }
-    let leader = LeaderId {
-        term: body.get_u64_le(),
-        node_id: MemberId(body.get_u64_le()),
-    };
-    Some((leader, CommandBytes(body)))
 }
 
 type Guard = Box<dyn Send>;
@@ -284,7 +256,7 @@ impl Proposer {
     async fn attempt(
         &self,
         leader: Leader,
-        mut request: Request,
+        request: Request,
         permit: Permit,
         deadline: Instant,
     ) -> (Attempt, Request) {
@@ -298,21 +270,7 @@ impl Proposer {
             };
             return (attempt, request);
         }
-
-        // The write occupies the link even if its client gives up, so it keeps its permit.
-        let replica = self.replica.clone();
-        let forwarded = async move {
-            let attempt = forward(&replica, leader, &mut request, deadline).await;
-            match attempt {
-                Attempt::Answered(_) => permit.committed(),
-                // Otherwise the next write would follow at once, and fill the link in vain.
-                Attempt::Overloaded => permit.linger(&replica),
-                Attempt::Unknown if Instant::now() >= deadline => permit.linger(&replica),
-                Attempt::Rejected | Attempt::Unknown | Attempt::Abandoned(_) => {}
-            }
-            (attempt, request)
-        };
-        self.replica.tasks.spawner().finish(forwarded).await
+        self.forward(leader, request, permit, deadline).await
     }
 
     /// The leader's verdict on a command, before it is appended. After `None`, the proposer tries
@@ -354,47 +312,6 @@ impl Proposer {
             Ok(outcome) => outcome.into(),
             Err(_) => Attempt::Abandoned(StoreError::Timeout),
         }
-    }
-
-    /// Proposes a command that another member has forwarded. `deferred` reports a failure.
-    pub(super) fn propose_for(
-        self: &Arc<Self>,
-        body: Bytes,
-        deferred: Deferred,
-    ) -> Result<(), Refusal> {
-        let truncated = || Refusal::Malformed("truncated proposal");
-        let (leader, command) = decode_forward(body).ok_or_else(truncated)?;
-        let origin = requests::origin(&command.0).ok_or_else(truncated)?;
-
-        let proposer = self.clone();
-        let proposed = async move {
-            let answer = move |answer| deferred.answer(Ok(Bytes::from_static(answer)));
-            let Ok(permit) = proposer.intake.enter(command.0.len()).await else {
-                return answer(OVERLOADED);
-            };
-            // After the wait, so that no recall waits for it.
-            let Some(in_flight) = proposer.recalls.admit(origin) else {
-                return answer(REJECTED);
-            };
-            let Some(held) = proposer.admit(leader, &command, permit) else {
-                return answer(REJECTED);
-            };
-
-            let done = move |outcome| {
-                held.release(&outcome);
-                drop(in_flight);
-                match outcome {
-                    Outcome::Applied(_) => {}
-                    Outcome::Rejected => answer(REJECTED),
-                    Outcome::Unknown => answer(UNKNOWN),
-                }
-            };
-            proposer.replica.raft.propose(leader, command, done).await;
-        };
-
-        // One that has to wait gets a task, because the connection must go on answering probes.
-        self.replica.tasks.spawner().finish(proposed).now_or_never();
-        Ok(())
     }
 
     /// Waits until the log decides the outcome of a proposal to `leader`.
@@ -440,53 +357,5 @@ impl Proposer {
     /// Number of proposals in flight.
     pub(super) fn pending(&self) -> usize {
         self.pending.count()
-    }
-}
-
-/// Sends the proposal to the leader and waits until its entry is applied here.
-async fn forward(
-    replica: &Replica,
-    leader: Leader,
-    request: &mut Request,
-    deadline: Instant,
-) -> Attempt {
-    let Some(client) = replica.client(leader.member, Lane::Bulk) else {
-        return Attempt::Rejected;
-    };
-    let body = encode_forward(leader.id, &request.bytes());
-
-    tokio::select! {
-        biased;
-        reply = &mut request.reply => match reply {
-            Ok(reply) => Attempt::Answered(reply),
-            Err(_) => Attempt::Abandoned(StoreError::TimeoutLeaderFailure),
-        },
-        called = client.call(Kind::Propose, body, until(deadline)) => match called {
-            Ok(answer) if answer == REJECTED => Attempt::Rejected,
-            Ok(answer) if answer == OVERLOADED => Attempt::Overloaded,
-            Ok(_) => Attempt::Unknown,
-            Err(PeerError::NotSent(_)) => Attempt::Rejected,
-            Err(PeerError::Lost(_) | PeerError::Refused(_)) => Attempt::Unknown,
-        },
-        // A hung leader never responds and keeps the connection open, so also watch for a new one.
-        () = replica.await_successor(leader) => Attempt::Unknown,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_bytes_of_a_forwarded_proposal_never_change() {
-        let leader = LeaderId {
-            term: 7,
-            node_id: MemberId(4),
-        };
-        let command = CommandBytes(Bytes::from_static(b"put"));
-
-        let bytes = encode_forward(leader, &command);
-        assert_eq!(bytes, b"\x07\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0put"[..]);
-        assert_eq!([REJECTED, UNKNOWN, OVERLOADED], [[1], [2], [3]]);
     }
 }

@@ -18,7 +18,7 @@ use super::stories::{MOMENT, check_on, finds_on};
 use super::time::{sleep, timeout};
 use super::timeline::{self, note};
 use super::{Bug, executor, operator, planted};
-use crate::limits::STANDSTILL_MIN;
+use crate::limits::{LOG_UNWRITTEN_BYTES_MAX, STANDSTILL_MIN};
 use crate::member::Tuning;
 
 const MEGABYTE: usize = 1_000_000;
@@ -259,6 +259,26 @@ fn slow_disks_are_survived_like_a_slow_link() {
 
         let served = timeout(10 * MOMENT, await_small_write(&machines[0])).await;
         committed >= 35 && served.is_ok()
+    });
+}
+
+/// Its followers commit without it, so its entries would pile up in memory.
+#[test]
+fn a_leader_with_a_slow_disk_yields_when_its_memory_for_entries_is_full() {
+    check_on(roomy(), async |cluster, [leader, ..]| {
+        leader
+            .disk
+            .set(|faults| faults.bytes_per_second = Some(8_000_000));
+
+        let values = 2 * LOG_UNWRITTEN_BYTES_MAX / MEGABYTE;
+        for _ in 0..values {
+            if write(&leader, MEGABYTE, RECOVERY_MAX).await.is_err() {
+                break;
+            }
+        }
+        cluster
+            .leader()
+            .is_some_and(|now| now.number != leader.number)
     });
 }
 
