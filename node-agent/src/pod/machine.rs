@@ -224,7 +224,8 @@ pub enum Phase {
     Failed,
 }
 
-/// A terminal phase, which never changes.
+/// How the pod ends, which never changes. It is decided when the pod begins to stop, and
+/// [reported](Machine::reported_end) later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finished {
     pub phase: Phase,
@@ -254,7 +255,7 @@ pub struct Machine {
     pub disruption: Option<String>,
     /// The driver keeps it up to date.
     pub(crate) devices: PodDevices,
-    /// Nothing starts until the pods that this one has preempted have left.
+    /// Nothing starts until the pods that still have what this one needs have left.
     pub(crate) awaits_room: bool,
     policy: RestartPolicy,
     stop_grace_s: i64,

@@ -200,7 +200,10 @@ pub(super) fn own_types(machine: &Machine) -> Vec<&'static str> {
 fn own_conditions(machine: &Machine, phase: Phase) -> Vec<OwnCondition> {
     let mut own: Vec<OwnCondition> = lifecycle_conditions(machine, phase).into();
     own.extend(resize_conditions(machine));
-    own.extend(machine.disruption.clone().map(|message| OwnCondition {
+
+    // Only with the terminal phase, as from a kubelet: a restart of the agent may forget the end.
+    let disruption = machine.reported_end().and(machine.disruption.clone());
+    own.extend(disruption.map(|message| OwnCondition {
         type_: "DisruptionTarget",
         is_true: true,
         reason: Some("TerminationByKubelet"),

@@ -2,9 +2,8 @@
 
 use k8s_openapi::jiff::Timestamp;
 
-use super::{Finished, Machine, Sandbox};
+use super::{Machine, Sandbox};
 use crate::device::claims::has_claims;
-use crate::spec::is_terminal;
 
 impl Machine {
     /// The result of `CreateSandbox`, if the pod's claims could not be prepared before.
@@ -15,13 +14,9 @@ impl Machine {
         self.note(None, true, "FailedPrepareDynamicResources", message);
     }
 
-    /// The end that the status may show. A terminal phase lets the cluster give the pod's devices
-    /// to others, so it waits until they are unprepared. It also waits for the containers of a
-    /// preempted pod, which a StatefulSet would otherwise run twice.
-    pub(crate) fn reported_end(&self) -> Option<&Finished> {
+    /// Whether devices of the pod's claims are prepared, or may be in a moment.
+    pub(super) fn holds_devices(&self) -> bool {
         let is_preparing = self.sandbox == Sandbox::Creating && has_claims(&self.pod);
-        let is_busy = is_preparing || self.devices.holds_claims || self.is_making_room();
-        let is_early = is_busy && !is_terminal(&self.pod);
-        self.finished.as_ref().filter(|_| !is_early)
+        is_preparing || self.devices.holds_claims
     }
 }

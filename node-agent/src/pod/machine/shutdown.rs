@@ -2,15 +2,28 @@
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::{Ending, Finished, Machine, Next, Phase, Sandbox, Step, Volumes};
+use super::{ContainerRecord, Ending, Finished, Machine, Next, Phase, Sandbox, Step, Volumes};
 use crate::eviction::{Cause, EVICTED, Eviction};
 use crate::limits::EVICTION_GRACE_S;
 use crate::pod::backoff::after;
 use crate::pod::preemption::PREEMPTING;
 use crate::pod::termination::DEADLINE_EXCEEDED;
-use crate::spec::ContainerKind;
+use crate::spec::{ContainerKind, is_terminal};
 
 impl Machine {
+    /// Whether the pod's last process has ended, and none will start.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.finished.is_some() && !self.containers.iter().any(ContainerRecord::is_active)
+    }
+
+    /// The end that the status may show. On a terminal phase, controllers start a successor, which
+    /// gets the pod's volumes, ports, resources and devices. So the phase waits until the pod has
+    /// ended and its devices are unprepared. One that the API already has cannot be undone.
+    pub(crate) fn reported_end(&self) -> Option<&Finished> {
+        let is_due = (self.has_ended() && !self.holds_devices()) || is_terminal(&self.pod);
+        self.finished.as_ref().filter(|_| is_due)
+    }
+
     /// Whether containers can be ready. A deleted pod gets the traffic of Services that have no
     /// other. One that the node ends has no deletion timestamp, so only its readiness can turn
     /// traffic away.
@@ -72,16 +85,6 @@ impl Machine {
         self.expel(PREEMPTING, message.to_owned(), Some(disruption.to_owned()));
     }
 
-    /// Whether a preempted pod still runs.
-    pub(super) fn is_making_room(&self) -> bool {
-        let reason = self.finished.as_ref().and_then(|end| end.reason.as_deref());
-        reason == Some(PREEMPTING)
-            && self
-                .containers
-                .iter()
-                .any(super::ContainerRecord::is_active)
-    }
-
     fn expel(&mut self, reason: &'static str, message: String, disruption: Option<String>) {
         // A pod that is stopping already keeps its reason.
         if self.ending.is_some() || self.finished.is_some() {
@@ -98,7 +101,7 @@ impl Machine {
         });
     }
 
-    /// Sets the terminal phase, once no container is left to run.
+    /// Decides the terminal phase, once no work is left. Sidecars may still run.
     pub(super) fn check_finished(&mut self) {
         if self.finished.is_some()
             || self
@@ -125,7 +128,7 @@ impl Machine {
             return;
         }
 
-        let is_success = !is_failed_init && mains.all(super::ContainerRecord::has_succeeded);
+        let is_success = !is_failed_init && mains.all(ContainerRecord::has_succeeded);
         let phase = if is_success {
             Phase::Succeeded
         } else {
@@ -142,11 +145,7 @@ impl Machine {
     /// logs until it is deleted.
     pub(super) fn shut_down(&mut self, now: Timestamp, next: &mut Next) {
         self.stop_containers(now, next);
-        if self
-            .containers
-            .iter()
-            .any(super::ContainerRecord::is_active)
-        {
+        if !self.has_ended() {
             return;
         }
 

@@ -390,7 +390,7 @@ fn init_containers_run_in_sequence_and_sidecars_stop_last() {
         5: Stop { container: 1, grace_s: 30 }
     "#]]);
     assert!(
-        replay.status(5).starts_with("Succeeded"),
+        replay.status(5).starts_with("Running"),
         "{}",
         replay.status(5)
     );
@@ -398,6 +398,7 @@ fn init_containers_run_in_sequence_and_sidecars_stop_last() {
     replay.exited(6, 1, 0, 143).script(expect![[r#"
         6: RemoveSandbox
     "#]]);
+    assert!(replay.status(6).starts_with("Succeeded"));
 }
 
 #[test]
@@ -462,7 +463,7 @@ fn the_deadline_fails_the_pod_and_stops_it() {
         60: "Killing: Stopping container c"
         60: Stop { container: 0, grace_s: 5 }
     "#]]);
-    let status = status::of(&replay.machine, None, &[], at(60));
+    let status = status::of(&replay.exited(61, 0, 0, 0).machine, None, &[], at(61));
 
     assert_eq!(
         (status.phase.as_deref(), status.reason.as_deref()),
@@ -475,6 +476,45 @@ fn evicted(cause: Cause) -> Input {
         message: "The node was low on resource: memory. ".to_owned(),
         cause,
     })
+}
+
+#[test]
+fn a_pod_is_running_until_its_last_container_has_ended_whatever_stops_it() {
+    type Stop = fn(&mut Machine);
+    let stops: [(Option<&str>, Stop); 6] = [
+        (Some("Evicted"), |it| {
+            it.handle(evicted(Cause::Pressure), at(5))
+        }),
+        (Some("Evicted"), |it| {
+            it.handle(evicted(Cause::Limit), at(5))
+        }),
+        (Some("Terminated"), |it| {
+            it.handle(evicted(Cause::Shutdown { grace_s: 9 }), at(5))
+        }),
+        (Some("Preempting"), Machine::on_preempted),
+        (Some("DeadlineExceeded"), |it| drop(it.next(at(60)))),
+        // The main container fails by itself.
+        (None, |_| {}),
+    ];
+
+    for (reason, stop) in stops {
+        let mut replay = Replay::new(pod(json!({
+            "restartPolicy": "Never", "activeDeadlineSeconds": 60,
+            "initContainers": [{"name": "s", "restartPolicy": "Always"}], "containers": [{"name": "c"}],
+        })));
+        replay.prepared(0).started(1, 0, 0);
+        replay.image(1, 1).started(1, 1, 0);
+
+        stop(&mut replay.machine);
+        let stopping = replay.run(5).exited(6, 1, 0, 1).status(6);
+        assert!(stopping.starts_with("Running"), "{reason:?}: {stopping}");
+        assert!(stopping.contains(" Ready=False"), "{reason:?}: {stopping}");
+        assert!(!stopping.contains("Disruption"), "{reason:?}: {stopping}");
+
+        let ended = status::of(&replay.exited(7, 0, 0, 0).machine, None, &[], at(7));
+        assert_eq!(ended.phase.as_deref(), Some("Failed"));
+        assert_eq!(ended.reason.as_deref(), reason);
+    }
 }
 
 #[test]

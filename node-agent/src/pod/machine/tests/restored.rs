@@ -231,3 +231,15 @@ fn the_name_of_a_log_cannot_overflow_the_attempt() {
     let mut replay = Replay::new(one("Always")).restarted(1, &found);
     assert!(replay.prepared(1).script.contains("attempt: 4294967295"));
 }
+
+/// An agent of an earlier release reports the phase when it begins to stop the pod.
+#[test]
+fn a_terminal_phase_is_not_taken_back_while_containers_stop() {
+    let mut failed = (*one("Always")).clone();
+    failed.status = serde_json::from_value(json!({"phase": "Failed"})).unwrap();
+    let mut machine = Machine::new(Arc::new(failed), at(2));
+    machine.restore(&running(&[("c", "id1")]), at(2));
+
+    assert!(!machine.has_ended());
+    assert_eq!(status::phase(&machine), Phase::Failed);
+}

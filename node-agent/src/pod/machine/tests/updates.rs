@@ -52,7 +52,7 @@ fn ephemeral_containers_start_at_once_and_never_again() {
 }
 
 #[test]
-fn a_finished_pod_does_not_wait_for_ephemeral_containers() {
+fn a_finished_pod_stops_its_ephemeral_containers_and_then_succeeds() {
     let mut replay = Replay::new(one("Never"));
     replay.prepared(0).started(1, 0, 0);
     let changed = with_ephemeral(&replay.machine.pod, "debug");
@@ -66,11 +66,9 @@ fn a_finished_pod_does_not_wait_for_ephemeral_containers() {
         4: Stop { container: 1, grace_s: 30 }
     "#]]);
 
-    assert!(
-        replay.status(4).starts_with("Succeeded "),
-        "{}",
-        replay.status(4)
-    );
+    assert!(replay.status(4).starts_with("Running "));
+    replay.exited(5, 1, 0, 143);
+    assert!(replay.status(5).starts_with("Succeeded "));
 }
 
 /// A pod whose container may use this much CPU, and restarts if its memory changes.
