@@ -36,6 +36,9 @@ pub const TERMINATION_LOG_LINES_MAX: usize = 80;
 pub const PODS_MAX_DEFAULT: u32 = 110;
 /// Grace period of pods that no longer exist in the API.
 pub const ORPHAN_GRACE_S: i64 = 1;
+/// How long after a pod's grace period others wait for its ports, volumes and resources. Then they
+/// start: a process that has outlived SIGKILL for so long is stuck in the kernel.
+pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Grace period of a pod without `terminationGracePeriodSeconds`.
 pub const GRACE_DEFAULT_S: i64 = 30;
 

@@ -115,7 +115,7 @@ fn a_pod_bound_by_hand_cannot_take_a_host_port(node: &Machine) {
 
 fn a_host_port_passes_from_a_pod_that_was_deleted_by_force(node: &Machine) {
     let create = |name| {
-        // As process 1, the server ignores SIGTERM, and so outlasts its successor's start.
+        // As process 1, the server ignores SIGTERM, and so outlasts its successor's arrival.
         let mut pod = pod(name, "hostname > index.html; exec httpd -f");
         pod["spec"]["nodeName"] = "node".into();
         pod["spec"]["terminationGracePeriodSeconds"] = 2.into();

@@ -148,7 +148,7 @@ pub(crate) fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<Rejectio
     Some(("SysctlForbidden", message))
 }
 
-fn has_port_conflict(pod: &Pod, others: &[&Grant]) -> bool {
+pub(super) fn has_port_conflict(pod: &Pod, others: &[&Grant]) -> bool {
     // Indexed, because a pod can list tens of thousands.
     let mut wanted: HashMap<_, HashSet<_>> = HashMap::new();
     for port in host_ports(pod) {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
+use tokio_util::sync::CancellationToken;
 
 use super::context::Context;
 use crate::io::blocking;
@@ -88,14 +89,13 @@ fn recorded_start(pod_dir: &Path, pod: &Pod, name: &str) -> Option<RestoredConta
     })
 }
 
-/// Removes a pod that the API no longer has.
-pub(super) async fn remove(context: &Context, uid: &str) {
+/// Removes a pod that the API no longer has. Cancels `ended` once it has no processes.
+pub(super) async fn remove(context: &Context, uid: &str, ended: &CancellationToken) {
     tracing::info!(pod = uid, "removing an orphaned pod");
-    // While the sandbox exists, its containers may still use their devices.
-    match context.containers.remove_sandbox(uid).await {
-        Ok(()) => context.devices.release(uid).await,
-        Err(error) => tracing::debug!(pod = uid, %error, "cannot remove an orphan's sandbox"),
-    }
+    // While the sandbox exists, its containers may still use their devices and volumes.
+    super::sandbox::remove(context, uid).await;
+    ended.cancel();
+    context.devices.release(uid).await;
 
     let files = context.files.clone();
     let name = uid.to_owned();

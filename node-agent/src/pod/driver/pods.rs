@@ -2,6 +2,9 @@
 //!
 //! Pods are identified by uid. Those on the machine that are not in the first complete list are
 //! orphans and are removed. Until then, runtime events of pods without a worker are buffered.
+//!
+//! One task at a time looks after a uid: a worker, a quarantine or the removal of an orphan. A pod
+//! that a restore brings back waits for the end of that task, and then starts like a new one.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -13,46 +16,56 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::keywords::{Keyword, PodConditionReason, PodConditionType};
-use kube::Client;
 use kube::runtime::watcher::{self, Event};
+use kube::{Client, ResourceExt as _};
+use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::context::Context;
-use super::handover::Victim;
+use super::handover::{Departures, Left};
 use super::label_check::LabelCheck;
-use super::worker::{Message, Worker};
+use super::worker::{Message, Milestones, Worker};
 use super::{leftovers, quarantine};
 use crate::client::watch::watch_all;
-use crate::eviction::{Order, Stopped, is_static, set_static};
+use crate::eviction::{Order, is_static, set_static};
 use crate::io::clock;
 use crate::io::machine::HUGE_PAGE_POOLS;
-use crate::limits::POD_QUEUE_LEN;
+use crate::limits::{GRACE_DEFAULT_S, ORPHAN_GRACE_S, POD_QUEUE_LEN};
 use crate::network::pod_rules::OwnPod;
 use crate::pod::admission::{self, Rejection, rejection};
 use crate::pod::allocation::Allocation;
 use crate::pod::machine::{Input, Machine, Restored};
 use crate::pod::room::{Grant, Room};
 use crate::runtime::RuntimeEvent;
-use crate::spec::is_terminal;
+use crate::spec::{is_terminal, spec_of};
 use crate::supervision::{Panic, contain_async};
 
 struct Handle {
     inbox: mpsc::Sender<Message>,
-    /// A pod loses its grant once it is rejected, preempted, finished or gone from the API. Its
-    /// containers may still be stopping, but other pods can have its resources and host ports.
+    /// A pod loses its grant once it is rejected or has ended. That of a pod that is preempted or
+    /// gone from the API moves to the [`Departures`].
     grant: Option<Grant>,
-    preemption: Option<oneshot::Sender<Stopped>>,
+    milestones: Milestones,
     /// Whether the pod began as a static pod. It stays static while its manifest changes.
     is_static: bool,
     presence: Presence,
+    /// Tells the task, once, that its pod is back.
+    returned: Option<oneshot::Sender<Arc<Pod>>>,
 }
 
-/// Whether the API has the pod of a worker.
+impl Handle {
+    /// Whether the task removes a pod that has left the API.
+    fn is_removing(&self) -> bool {
+        !matches!(self.presence, Presence::Listed) || self.milestones.gone.is_cancelled()
+    }
+}
+
+/// Whether the API has the pod of a task.
 enum Presence {
     Listed,
     Gone,
-    /// A restore has brought the pod back. A worker cannot revive its pod, so the next one gets it.
+    /// A restore has brought the pod back. A task cannot revive its pod, so the next one gets it.
     Back(Arc<Pod>),
 }
 
@@ -63,6 +76,7 @@ pub(crate) struct Pods {
     capacity: Room,
     workers: HashMap<String, Handle>,
     tasks: JoinSet<String>,
+    departures: Departures,
     label_check: LabelCheck,
     /// Pods of a previous agent by uid, until a worker adopts them.
     restored: HashMap<String, Restored>,
@@ -93,6 +107,7 @@ impl Pods {
             restored,
             workers: HashMap::new(),
             tasks: JoinSet::new(),
+            departures: Departures::default(),
             label_check: LabelCheck::default(),
             buffered: Vec::new(),
             listed: HashSet::new(),
@@ -142,12 +157,41 @@ impl Pods {
                         self.send(uid, Message::ClockStepped).await;
                     }
                 }
+                () = self.departures.next() => self.retry_resizes().await,
                 Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => match ended {
                     Ok(uid) => self.handle_end(&uid).await,
                     Err(error) => std::panic::resume_unwind(error.into_panic()),
                 },
             }
         }
+    }
+
+    /// Starts the pod's task. Its end removes the handle, which must therefore be its own.
+    fn track(
+        &mut self,
+        uid: String,
+        mut handle: Handle,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let ended = handle.milestones.ended.clone();
+        let (returned, back) = oneshot::channel();
+        handle.returned = Some(returned);
+        let replaced = self.workers.insert(uid.clone(), handle);
+        assert!(replaced.is_none(), "invariant: a pod has one task");
+
+        let context = self.context.clone();
+        let mut task = Box::pin(task);
+        self.tasks.spawn(async move {
+            tokio::select! {
+                () = &mut task => {}
+                // As part of this task, so that it cannot overwrite the next one's status.
+                Ok(pod) = back => {
+                    tokio::join!(task, report_not_ready(&context, pod));
+                }
+            }
+            ended.cancel();
+            uid
+        });
     }
 
     async fn handle_end(&mut self, uid: &str) {
@@ -158,10 +202,42 @@ impl Pods {
         self.retry_resizes().await;
     }
 
+    /// Stops a pod that has left the API, whether or not it is back.
+    async fn let_go(&mut self, uid: &str, presence: Presence) {
+        let Some(handle) = self.workers.get_mut(uid) else {
+            return;
+        };
+        if let Presence::Back(pod) = &presence
+            && let Some(returned) = handle.returned.take()
+        {
+            let _ = returned.send(pod.clone());
+        }
+        handle.presence = presence;
+
+        self.revoke(uid, ORPHAN_GRACE_S);
+        self.send(uid, Message::Gone).await;
+    }
+
+    /// Takes the grant from a pod that has `grace_s` to stop.
+    fn revoke(&mut self, uid: &str, grace_s: i64) {
+        if let Some(handle) = self.workers.get_mut(uid)
+            && let Some(grant) = handle.grant.take()
+        {
+            let ended = handle.milestones.ended.clone();
+            self.departures.add(Some(grant), ended, grace_s);
+        }
+    }
+
     #[cfg(test)]
     pub(super) async fn await_end(&mut self) {
         let uid = self.tasks.join_next().await.unwrap().unwrap();
         self.handle_end(&uid).await;
+    }
+
+    #[cfg(test)]
+    pub(super) async fn await_departure(&mut self) {
+        self.departures.next().await;
+        self.retry_resizes().await;
     }
 
     pub(super) async fn handle_watch_event(&mut self, event: Event<Pod>) {
@@ -187,12 +263,7 @@ impl Pods {
             Event::Delete(pod) => {
                 let uid = pod.metadata.uid.unwrap_or_default();
                 self.label_check.waiting.remove(&uid);
-                if let Some(handle) = self.workers.get_mut(&uid) {
-                    handle.grant = None;
-                    handle.presence = Presence::Gone;
-                }
-                self.send(&uid, Message::Gone).await;
-                self.retry_resizes().await;
+                self.let_go(&uid, Presence::Gone).await;
             }
         }
     }
@@ -251,22 +322,20 @@ impl Pods {
         let handle = Handle {
             inbox,
             grant: None,
-            preemption: None,
+            milestones: Milestones::default(),
             is_static: is_static(&pod),
             presence: Presence::Listed,
+            returned: None,
         };
-        self.workers.insert(uid.clone(), handle);
-        self.tasks.spawn(async move {
+        self.track(uid, handle, async move {
             quarantine::run(&context, pod, messages, &panic).await;
-            uid
         });
     }
 
     async fn dispatch(&mut self, uid: String, pod: Arc<Pod>) {
-        if let Some(handle) = self.workers.get_mut(&uid) {
-            if !matches!(handle.presence, Presence::Listed) {
-                handle.presence = Presence::Back(pod);
-                return;
+        if let Some(handle) = self.workers.get(&uid) {
+            if handle.is_removing() {
+                return self.let_go(&uid, Presence::Back(pod)).await;
             }
 
             self.context
@@ -331,7 +400,7 @@ impl Pods {
         // the cluster brings back has given up its room.
         let is_back = self.is_listed && pod.metadata.deletion_timestamp.is_none();
         let admitted = if (is_new || is_back) && !is_terminal(&pod) {
-            self.admit(uid, &grant.pod, node)
+            self.admit(uid, &grant.pod, node).await
         } else {
             Ok(Vec::new())
         };
@@ -364,13 +433,14 @@ impl Pods {
         }
     }
 
-    /// Decides about a new pod, and preempts the pods that must make room for it.
-    fn admit(
+    /// Decides about a new pod, and preempts the pods that must make room for it. Returns what
+    /// the pod has to wait for.
+    async fn admit(
         &mut self,
         uid: &str,
         pod: &Pod,
         node: Option<&Node>,
-    ) -> Result<Vec<Victim>, Rejection> {
+    ) -> Result<Vec<Left>, Rejection> {
         if self.node.is_shutting_down() {
             let why = "Pod was rejected as the node is shutting down.";
             return Err(rejection("NodeShutdown", why));
@@ -385,13 +455,24 @@ impl Pods {
 
         let displaced = admission::decide(pod, &others, &self.capacity, node)?;
         let victims: Vec<_> = displaced.iter().map(|grant| grant.pod.clone()).collect();
-        Ok(victims.iter().filter_map(|pod| self.preempt(pod)).collect())
+        for victim in victims {
+            self.preempt(&victim).await;
+        }
+
+        let others = self.grants_except(uid);
+        Ok(self.departures.before(pod, &others, &self.capacity))
     }
 
-    fn preempt(&mut self, pod: &Pod) -> Option<Victim> {
-        let handle = self.workers.get_mut(pod.metadata.uid.as_ref()?)?;
-        handle.grant = None;
-        Some(Victim::preempt(pod, handle.preemption.take()?))
+    async fn preempt(&mut self, pod: &Pod) {
+        tracing::warn!(
+            pod = pod.metadata.name,
+            "preempting a pod for a critical one"
+        );
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let grace_s = spec_of(pod).termination_grace_period_seconds;
+
+        self.revoke(uid, grace_s.unwrap_or(GRACE_DEFAULT_S));
+        self.send(uid, Message::Preempted).await;
     }
 
     fn grant(&self, uid: &str) -> Option<&Grant> {
@@ -419,7 +500,9 @@ impl Pods {
             if !self.is_listed && Room::of_pod(&pod).exceeds(&old.room) {
                 return old.postponed(pod.clone());
             }
-            old.updated(pod.clone(), &self.grants_except(uid), &self.capacity)
+            let mut others = self.grants_except(uid);
+            others.extend(self.departures.grants());
+            old.updated(pod.clone(), &others, &self.capacity)
         });
         let before = old.and_then(Grant::why_deferred);
         let after = new.as_ref().and_then(Grant::why_deferred);
@@ -450,7 +533,7 @@ impl Pods {
         }
     }
 
-    fn spawn(&mut self, uid: &str, grant: Grant, admitted: Result<Vec<Victim>, Rejection>) {
+    fn spawn(&mut self, uid: &str, grant: Grant, admitted: Result<Vec<Left>, Rejection>) {
         let pod = grant.pod.clone();
         let now = Timestamp::now();
         let mut restored = self.restored.remove(uid).unwrap_or_default();
@@ -473,28 +556,23 @@ impl Pods {
             machine.handle(Input::ResizeDeferred(Some(reason)), now);
         }
 
-        let victims = admitted.unwrap_or_else(|(reason, message)| {
+        let predecessors = admitted.unwrap_or_else(|(reason, message)| {
             machine.handle(Input::Rejected { reason, message }, now);
             Vec::new()
         });
 
         let (inbox, messages) = mpsc::channel(POD_QUEUE_LEN);
         let mut worker = Worker::new(self.context.clone(), machine, messages, now);
-        worker.start_after(victims);
+        worker.start_after(predecessors);
         let handle = Handle {
             inbox,
             grant,
-            preemption: Some(worker.preemption()),
+            milestones: worker.milestones.clone(),
             is_static: is_static(&pod),
             presence: Presence::Listed,
+            returned: None,
         };
-
-        let uid = uid.to_owned();
-        self.workers.insert(uid.clone(), handle);
-        self.tasks.spawn(async move {
-            worker.run().await;
-            uid
-        });
+        self.track(uid.to_owned(), handle, worker.run());
     }
 
     /// Stops pods that are not in the now complete list and, the first time, removes orphans.
@@ -503,12 +581,16 @@ impl Pods {
             .waiting
             .retain(|uid, _| self.listed.contains(uid));
         // These were deleted while the watch was down.
-        for (uid, handle) in &mut self.workers {
-            if !self.listed.contains(uid) {
-                handle.grant = None;
-                handle.presence = Presence::Gone;
-                let _ = handle.inbox.send(Message::Gone).await;
-            }
+        let missing = self
+            .workers
+            .keys()
+            .filter(|uid| !self.listed.contains(*uid));
+        for uid in missing.cloned().collect::<Vec<_>>() {
+            self.let_go(&uid, Presence::Gone).await;
+        }
+        // Before the new pods, which may have to wait for them.
+        if !self.is_listed {
+            self.remove_orphans().await;
         }
 
         self.arrived
@@ -524,7 +606,6 @@ impl Pods {
         self.retry_resizes().await;
         self.context.pod_table.complete();
         self.context.pod_rules.tell(OwnPod::Recovered).await;
-        self.remove_orphans().await;
 
         for event in std::mem::take(&mut self.buffered) {
             self.handle_runtime_event(event).await;
@@ -534,27 +615,43 @@ impl Pods {
     /// Removes what the machine has of pods that the API does not list.
     async fn remove_orphans(&mut self) {
         let on_disk = leftovers::pods(&self.context).await;
-        let orphans: HashSet<String> = self
-            .restored
-            .drain()
-            .map(|(uid, _)| uid)
+        let orphans: HashSet<String> = (self.restored.keys().cloned())
             .chain(on_disk)
             .chain(self.context.csi.pods())
             .chain(self.context.devices.pods())
-            .filter(|uid| !self.listed.contains(uid))
+            .filter(|uid| !self.listed.contains(uid) && !self.workers.contains_key(uid))
             .collect();
 
         for uid in orphans {
-            // This runs in the background: there may be many files, and a CSI driver may run in a
-            // pod that has yet to start.
-            let context = self.context.clone();
-            self.tasks.spawn(async move {
-                if let Err(panic) = contain_async(leftovers::remove(&context, &uid)).await {
-                    tracing::error!(pod = uid, %panic, "cannot remove an orphan");
-                }
-                uid
-            });
+            self.remove_orphan(uid);
         }
+        self.restored.clear();
+    }
+
+    /// Works in the background: there may be many files, and a CSI driver may run in a pod that has
+    /// yet to start.
+    fn remove_orphan(&mut self, uid: String) {
+        let milestones = Milestones::default();
+        let ended = milestones.ended.clone();
+        if self.restored.contains_key(&uid) {
+            self.departures.add(None, ended.clone(), 0);
+        }
+
+        let handle = Handle {
+            // No message could change the removal.
+            inbox: mpsc::channel(1).0,
+            grant: None,
+            milestones,
+            is_static: false,
+            presence: Presence::Gone,
+            returned: None,
+        };
+        let context = self.context.clone();
+        self.track(uid.clone(), handle, async move {
+            if let Err(panic) = contain_async(leftovers::remove(&context, &uid, &ended)).await {
+                tracing::error!(pod = uid, %panic, "cannot remove an orphan");
+            }
+        });
     }
 
     pub(super) async fn handle_runtime_event(&mut self, event: RuntimeEvent) {
@@ -576,9 +673,23 @@ impl Pods {
 
     async fn send(&self, uid: &str, message: Message) {
         if let Some(handle) = self.workers.get(uid) {
-            // Fails only if the worker has just ended.
+            // Fails only if the task has just ended, or removes an orphan.
             let _ = handle.inbox.send(message).await;
         }
+    }
+}
+
+/// A restored pod has the status of the backup, and a removal of many files can take minutes.
+async fn report_not_ready(context: &Context, pod: Arc<Pod>) {
+    let ready = json!({"type": "Ready", "status": "False", "reason": "ContainersNotReady"});
+    let status = json!({"conditions": [ready]});
+    let namespace = pod.namespace().unwrap_or_default();
+    let name = pod.name_any();
+    let uid = pod.uid().unwrap_or_default();
+
+    let patch = context.api.patch_status(&namespace, &name, &uid, &status);
+    if let Err(error) = patch.await {
+        tracing::debug!(pod = uid, %error, "cannot report a restored pod as not ready");
     }
 }
 

@@ -48,19 +48,25 @@ pub(super) async fn run(
     // In the background, because a full inbox would block all other pods.
     let mut failing = futures::stream::FuturesUnordered::new();
     let mut has_failed = false;
-    while pod.metadata.deletion_timestamp.is_none() {
+    let mut is_gone = false;
+    while !is_gone && pod.metadata.deletion_timestamp.is_none() {
         let message = tokio::select! {
             message = inbox.recv() => message,
             Some(_) = futures::StreamExt::next(&mut failing) => continue,
         };
         match message {
             None => return,
-            Some(Message::Gone) => break,
+            Some(Message::Gone) => is_gone = true,
             Some(Message::Pod(new)) => pod = new,
             // Without probes, nothing shows that the pod is ready again.
             Some(Message::ResizeDeferred(_) | Message::StatusOverwritten) => {}
             Some(Message::ClockStepped) => {}
-            Some(Message::Exited { .. } | Message::SandboxLost | Message::Evicted { .. }) => {
+            Some(
+                Message::Exited { .. }
+                | Message::SandboxLost
+                | Message::Evicted { .. }
+                | Message::Preempted,
+            ) => {
                 if !std::mem::replace(&mut has_failed, true) {
                     failing.push(contain_async(fail(context, pod.clone(), panic)));
                 }
@@ -74,6 +80,10 @@ pub(super) async fn run(
         report(context, &pod, &panic);
     }
     context.pod_table.remove(&pod);
+    // If the API has the pod now, a restore has brought it back.
+    if is_gone {
+        return;
+    }
 
     let namespace = pod.namespace().unwrap_or_default();
     let name = pod.name_any();

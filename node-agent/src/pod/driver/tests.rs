@@ -4,7 +4,7 @@
 mod admission;
 mod claims;
 mod hooks;
-mod lists;
+mod node;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -48,6 +48,10 @@ struct Fakes {
     plans: Mutex<Vec<ContainerPlan>>,
     statuses: Mutex<Vec<Value>>,
     is_api_down: Mutex<bool>,
+    /// Whether status updates find no pod.
+    is_pod_gone: Mutex<bool>,
+    /// Sandboxes are not removed while a test holds this.
+    removal: tokio::sync::Mutex<()>,
     is_shutting_down: Mutex<bool>,
     config_maps: Mutex<BTreeMap<String, ConfigMap>>,
     secrets: Mutex<BTreeMap<String, Secret>>,
@@ -152,6 +156,9 @@ impl PodApi for Fakes {
         if *self.is_api_down.lock() {
             self.push_log("status failed");
             return Err(ApiFailure::Unavailable("down".to_owned()));
+        }
+        if *self.is_pod_gone.lock() {
+            return Err(ApiFailure::Gone("not found".to_owned()));
         }
         self.statuses.lock().push(status.clone());
         let state = &status["containerStatuses"][0]["state"];
@@ -309,6 +316,7 @@ impl Containers for Fakes {
     }
 
     async fn remove_sandbox(&self, _: &str) -> Result<(), RuntimeError> {
+        drop(self.removal.lock().await);
         self.push_log("remove sandbox");
         Ok(())
     }

@@ -16,10 +16,11 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
 
 use super::context::Context;
-use super::handover::Victim;
+use super::handover::Left;
 use super::hooks::Hooks;
 use super::image_pull::{ensure_image, image_ref};
 use super::probes::{Instance, Probes, Update};
@@ -61,6 +62,17 @@ pub enum Message {
         eviction: Eviction,
         stopped: Stopped,
     },
+    /// A critical pod needs this one's room.
+    Preempted,
+}
+
+/// What a worker tells the task that follows the API. Each is cancelled once it holds.
+#[derive(Clone, Default)]
+pub(super) struct Milestones {
+    /// A status update has shown that the pod has left the API. The watch may never show it.
+    pub gone: CancellationToken,
+    /// The pod's processes have ended, and its address and host ports are free.
+    pub ended: CancellationToken,
 }
 
 /// The result of a finished step or request.
@@ -70,7 +82,6 @@ enum Done {
     ClaimsFailed(String),
     Saved(Saved),
     Refreshed,
-    Preempted(Stopped),
     RoomMade,
     Nothing,
 }
@@ -91,8 +102,9 @@ pub struct Worker {
     /// Steps that wait until the API is up to date.
     deferred: Vec<Step>,
     probes: Probes,
-    /// Dropping these tells those who have evicted or preempted the pod that it has left.
+    /// Dropping these tells those who have evicted the pod that it has left.
     evicted: Vec<Stopped>,
+    pub(super) milestones: Milestones,
 }
 
 impl Worker {
@@ -116,6 +128,7 @@ impl Worker {
             deferred: Vec::new(),
             probes: Probes::default(),
             evicted: Vec::new(),
+            milestones: Milestones::default(),
             published_status,
             context,
             machine,
@@ -123,26 +136,17 @@ impl Worker {
         }
     }
 
-    /// Delays the start of the pod until the pods that it has preempted have left.
-    pub(super) fn start_after(&mut self, victims: Vec<Victim>) {
-        if victims.is_empty() {
+    /// Delays the start of the pod until the pods that have what it needs have left.
+    pub(super) fn start_after(&mut self, predecessors: Vec<Left>) {
+        if predecessors.is_empty() {
             return;
         }
 
         self.machine.awaits_room = true;
         self.in_flight.push(Box::pin(async move {
-            join_all(victims.into_iter().map(Victim::await_departure)).await;
+            join_all(predecessors).await;
             Done::RoomMade
         }));
-    }
-
-    /// Opens the channel through which this pod can be preempted.
-    pub(super) fn preemption(&mut self) -> oneshot::Sender<Stopped> {
-        let (sender, order) = oneshot::channel();
-        self.in_flight.push(Box::pin(async move {
-            order.await.map_or(Done::Nothing, Done::Preempted)
-        }));
-        sender
     }
 
     /// Runs until the pod is removed from node and API. If the inbox closes, returns early and
@@ -165,6 +169,10 @@ impl Worker {
             let now = Timestamp::now();
             self.machine.devices = self.context.devices.of_pod(&self.machine.pod);
             let next = self.machine.next(now);
+            if self.machine.has_ended() && self.machine.sandbox == Sandbox::Absent {
+                self.milestones.ended.cancel();
+            }
+
             let timer = next.wake;
             for step in next.steps {
                 self.execute(step);
@@ -264,6 +272,7 @@ impl Worker {
                 self.evicted.retain(|earlier| !earlier.is_closed());
                 self.evicted.push(stopped);
             }
+            Message::Preempted => self.machine.on_preempted(),
             Message::ClockStepped => self.refresh_at = now,
             Message::SandboxLost => self.handle(Input::SandboxLost, now),
             Message::Exited { container, exit } => self.handle_exit(container, exit),
@@ -340,15 +349,12 @@ impl Worker {
             Done::Saved(saved) => {
                 let outcome = self.status_sync.complete(saved, now);
                 if outcome.is_gone {
+                    self.milestones.gone.cancel();
                     self.handle(Input::Gone, now);
                 }
                 self.acknowledge(outcome.acknowledge);
             }
             Done::Refreshed => self.is_refreshing = false,
-            Done::Preempted(stopped) => {
-                self.machine.on_preempted();
-                self.evicted.push(stopped);
-            }
             Done::RoomMade => self.machine.awaits_room = false,
             Done::Nothing => {}
         }
@@ -618,7 +624,7 @@ impl Worker {
     fn can_refresh(&self) -> bool {
         self.machine.volumes == Volumes::Ready
             && !self.is_refreshing
-            && self.machine.finished.is_none()
+            && !self.machine.has_ended()
             && super::volumes::needs_refresh(&self.context, &self.machine.pod)
     }
 

@@ -46,6 +46,12 @@ impl Agent {
         restored: std::collections::HashMap<String, Restored>,
         listed: &[Pod],
     ) -> Self {
+        let mut agent = Self::before_list(restored);
+        agent.list(listed).await;
+        agent
+    }
+
+    fn before_list(restored: std::collections::HashMap<String, Restored>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let fakes = Arc::new(Fakes::default());
         let mut context = context(&fakes, dir.path());
@@ -56,18 +62,28 @@ impl Agent {
         };
 
         let table = context.pod_table.clone();
-        let mut pods = Pods::new(context, restored, mpsc::channel(1).1, fakes.clone());
-        for pod in listed {
-            pods.handle_watch_event(Event::InitApply(pod.clone())).await;
-        }
-        pods.handle_watch_event(Event::InitDone).await;
-
+        let pods = Pods::new(context, restored, mpsc::channel(1).1, fakes.clone());
         Self {
             fakes,
             pods,
             table,
             _dir: dir,
         }
+    }
+
+    async fn list(&mut self, listed: &[Pod]) {
+        self.pods.handle_watch_event(Event::Init).await;
+        for pod in listed {
+            let event = Event::InitApply(pod.clone());
+            self.pods.handle_watch_event(event).await;
+        }
+        self.pods.handle_watch_event(Event::InitDone).await;
+    }
+
+    /// Waits until the worker has found that its pod cannot start yet. Only then does it report.
+    async fn await_held(&self, name: &str) {
+        self.fakes.wait_for("status Pending").await;
+        self.fakes.assert_never(&format!("sandbox {name}"));
     }
 
     /// Starts an agent whose pod `filler` has all four cores.
@@ -124,13 +140,48 @@ fn annotated_as_static(name: &str) -> Pod {
 }
 
 #[tokio::test]
-async fn a_pod_that_has_left_the_api_leaves_its_room_to_a_new_one() {
+async fn a_pod_that_has_left_the_api_leaves_its_room_once_it_has_ended() {
     let mut agent = Agent::full().await;
+    agent.fakes.log.lock().clear();
 
     agent.delete_by_force("filler").await;
     agent.apply(with_cores("successor", 4)).await;
+    agent.await_held("successor").await;
 
+    agent.end_first_container().await;
     agent.fakes.wait_for("start successor").await;
+}
+
+#[tokio::test]
+async fn a_pod_that_is_missing_from_a_list_leaves_its_host_port_once_it_has_ended() {
+    let with_port = |name| {
+        let mut pod = with_cores(name, 0);
+        let ports = json!([{"containerPort": 80, "hostPort": 80}]);
+        pod.spec.as_mut().unwrap().containers[0].ports = serde_json::from_value(ports).unwrap();
+        pod
+    };
+    let mut agent = Agent::start(&[with_port("old")]).await;
+    agent.fakes.wait_for("status Running").await;
+    agent.fakes.log.lock().clear();
+
+    agent.list(&[with_port("new")]).await;
+    agent.await_held("new").await;
+
+    agent.end_first_container().await;
+    agent.fakes.wait_for("start new").await;
+}
+
+#[tokio::test]
+async fn a_new_pod_waits_for_the_processes_of_orphans() {
+    let mut agent = Agent::before_list([("orphan".to_owned(), Restored::default())].into());
+    let fakes = agent.fakes.clone();
+    let removal = fakes.removal.lock().await;
+
+    agent.list(&[with_cores("new", 0)]).await;
+    agent.await_held("new").await;
+
+    drop(removal);
+    fakes.wait_for("start new").await;
 }
 
 #[tokio::test]
@@ -272,6 +323,42 @@ async fn a_pod_that_comes_back_while_it_stops_starts_again_unless_it_leaves_once
 }
 
 #[tokio::test]
+async fn a_pod_that_comes_back_while_its_orphan_is_removed_starts_afterwards() {
+    let mut agent = Agent::before_list([("back".to_owned(), Restored::default())].into());
+    let fakes = agent.fakes.clone();
+    let removal = fakes.removal.lock().await;
+    agent.list(&[]).await;
+
+    agent.list(&[with_cores("back", 1)]).await;
+    assert!(agent.table.find("ns", "back").is_none());
+    fakes.wait_for("status").await;
+    assert_eq!(fakes.statuses.lock()[0]["conditions"][0]["status"], "False");
+
+    drop(removal);
+    agent.pods.await_end().await;
+    fakes.wait_for("status Running").await;
+
+    // Its worker still hears of it.
+    agent.delete_by_force("back").await;
+    fakes.wait_for("stop back").await;
+}
+
+#[tokio::test]
+async fn a_pod_whose_deletion_only_a_status_update_has_shown_can_come_back() {
+    let mut agent = Agent::start(&[]).await;
+    *agent.fakes.is_pod_gone.lock() = true;
+    agent.apply(with_cores("back", 4)).await;
+    agent.fakes.wait_for("stop back").await;
+
+    *agent.fakes.is_pod_gone.lock() = false;
+    agent.list(&[with_cores("back", 4)]).await;
+    agent.end_first_container().await;
+    agent.pods.await_end().await;
+
+    agent.fakes.wait_for("status Running").await;
+}
+
+#[tokio::test]
 async fn a_node_that_shuts_down_admits_nothing() {
     let mut agent = Agent::start(&[]).await;
     *agent.fakes.is_shutting_down.lock() = true;
@@ -297,11 +384,16 @@ async fn freed_room_goes_to_the_resize_of_the_highest_priority_whose_pod_is_not_
         }
     }
 
+    let table = agent.table.clone();
+    let has_grown = || Room::of_pod(&table.find("ns", "p6").unwrap().0).get(&Resource::Cpu) > 0;
     agent.delete_by_force("filler").await;
+    agent.fakes.wait_for("stop filler").await;
+    assert!(!has_grown());
 
-    let (_, mut status) = agent.table.find("ns", "p6").unwrap();
-    let has_grown =
-        || Room::of_pod(&agent.table.find("ns", "p6").unwrap().0).get(&Resource::Cpu) > 0;
+    agent.end_first_container().await;
+    agent.pods.await_departure().await;
+
+    let (_, mut status) = table.find("ns", "p6").unwrap();
     let growth = status.wait_for(|_| has_grown());
     tokio::time::timeout(Duration::from_secs(30), growth)
         .await
