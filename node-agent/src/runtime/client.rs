@@ -159,7 +159,7 @@ impl Runtime {
         let program = ShimProgram::prepare(config.shim_command.as_deref())
             .map_err(RuntimeError::io("cannot open the shim program"))?;
         let (events, receiver) = mpsc::channel(EVENT_QUEUE_LEN);
-        let network = NodeNetwork::new(&config.bridge, config.cni.is_some());
+        let network = NodeNetwork::new(&config.bridge, config.cni.is_some(), &config.run_dir);
 
         Ok(Self {
             inner: Arc::new(Inner {

@@ -1,10 +1,12 @@
 //! The node's pod network: a bridge with the first address of the podCIDR, and a veth pair per pod.
 //!
-//! A pod's veth pair is deleted by closing its network namespace, which the kernel does in the
-//! background. Deleting it explicitly would hold the kernel's global network lock for 40 ms. Pods
-//! send everything to the node, which routes it: so the node sees all answers, also those between
-//! its own pods, and can undo its changes to a connection. Traffic that leaves the pod network is
-//! masqueraded.
+//! A pod's veth pair goes down with the pod, because a socket with unsent data can keep the network
+//! namespace for minutes. The kernel deletes the pair with that namespace, in the background.
+//! Deleting it explicitly would hold the kernel's global network lock for 40 ms.
+//!
+//! Pods send everything to the node, which routes it: so the node sees all answers, also those
+//! between its own pods, and can undo its changes to a connection. Traffic that leaves the pod
+//! network is masqueraded.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -26,9 +28,9 @@ mod virtual_address;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::Duration;
 
 use kontiki_rules::network::{Family, Network, Networks};
 use parking_lot::Mutex;
@@ -44,6 +46,7 @@ pub use self::partition::{ImpairedNetwork, Impairment, Partition};
 use self::sysctls::set;
 pub use self::virtual_address::hold_address;
 use super::error::RuntimeError;
+use super::lease;
 use super::protocol::Address;
 
 /// The pod's end of its veth pair.
@@ -61,33 +64,36 @@ pub(crate) struct NodeNetwork {
     pub(super) ranges: OnceLock<Networks>,
     /// The allocator of the IPv4 range. A pod has the same offset in the IPv6 one.
     ipam: Mutex<Option<Ipam>>,
+    /// Where the allocator is saved for the next agent.
+    ipam_path: PathBuf,
     /// Addresses of recovered pods, reserved before the podCIDR was known.
     early: Mutex<Vec<IpAddr>>,
     /// Interface indexes of the pods' veths. Once the bridge is deleted, the kernel cannot tell
     /// whose they are.
     ports: Mutex<BTreeSet<u32>>,
+    /// Held while ports are repaired.
+    repairing: Mutex<()>,
     /// How the last repair has left them.
     are_ports_isolated: Mutex<Option<bool>>,
     /// The MTU of new pods.
     mtu: AtomicU32,
     has_boundary_rules: AtomicBool,
-    started: std::time::Instant,
 }
 
 impl NodeNetwork {
-    pub(super) fn new(bridge: &str, has_cni: bool) -> Self {
-        let started = std::time::Instant::now();
+    pub(super) fn new(bridge: &str, has_cni: bool, run_dir: &Path) -> Self {
         Self {
             bridge: bridge.to_owned(),
             has_cni,
             ranges: OnceLock::new(),
             ipam: Mutex::new(None),
+            ipam_path: run_dir.join("addresses"),
             early: Mutex::new(Vec::new()),
             ports: Mutex::default(),
+            repairing: Mutex::default(),
             are_ports_isolated: Mutex::default(),
             mtu: netlink::ETHERNET_MTU.into(),
             has_boundary_rules: false.into(),
-            started,
         }
     }
 
@@ -136,7 +142,7 @@ impl NodeNetwork {
         }
 
         // Last, because the allocator's presence marks the network as ready.
-        let mut ipam = Ipam::new(networks.ipv4);
+        let mut ipam = self.load_ipam(networks.ipv4);
         self.early
             .lock()
             .drain(..)
@@ -165,8 +171,25 @@ impl NodeNetwork {
         self.ipam.lock().as_ref().map(|ipam| ipam.network.gateway())
     }
 
-    fn now(&self) -> Duration {
-        self.started.elapsed()
+    /// After a reboot there is no file. Without one, only the addresses in use are known.
+    fn load_ipam(&self, network: Network) -> Ipam {
+        let saved = std::fs::read(&self.ipam_path).unwrap_or_default();
+        match serde_json::from_slice(&saved) {
+            Ok(saved) => Ipam::resume(network, saved, lease::now()),
+            Err(_) => Ipam::new(network),
+        }
+    }
+
+    /// A full run directory must not keep pods from starting or ending.
+    fn save_ipam(&self, ipam: &Ipam) {
+        let bytes = serde_json::to_vec(&ipam.saved()).expect("invariant: addresses are JSON");
+        let new = self.ipam_path.with_extension("new");
+
+        let saved =
+            std::fs::write(&new, bytes).and_then(|()| std::fs::rename(new, &self.ipam_path));
+        if let Err(error) = saved {
+            tracing::warn!(%error, "cannot record the pods' addresses");
+        }
     }
 
     pub(super) fn allocate(&self) -> Result<Vec<Address>, RuntimeError> {
@@ -174,8 +197,9 @@ impl NodeNetwork {
         let ipam = ipam.as_mut().ok_or(RuntimeError::NetworkNotReady)?;
         let network = ipam.network;
         let address = ipam
-            .allocate(self.now())
+            .allocate(lease::now())
             .ok_or_else(|| RuntimeError::NoFreeAddress(network.to_string()))?;
+        self.save_ipam(ipam);
 
         // A pod has the same offset in the range of each family, so one allocator serves both.
         let offset = network.offset(address).unwrap_or_default();
@@ -204,34 +228,31 @@ impl NodeNetwork {
 
     pub(super) fn release(&self, address: IpAddr) {
         self.early.lock().retain(|early| *early != address);
-        let now = self.now();
         if let Some(ipam) = self.ipam.lock().as_mut() {
-            ipam.release(address, now);
+            ipam.release(address, lease::now());
+            self.save_ipam(ipam);
         }
     }
 
     /// Creates a veth pair between the bridge and the shim's network namespace. Blocks for about 1
     /// ms.
-    pub(super) fn connect(
-        &self,
-        pod_uid: &str,
-        shim_pid: u32,
-        addresses: &[Address],
-    ) -> io::Result<()> {
+    pub(super) fn connect(&self, shim_pid: u32, addresses: &[Address]) -> io::Result<()> {
         let namespace = std::fs::File::open(format!("/proc/{shim_pid}/ns/net"))?;
         let mut netlink = Netlink::open()?;
         let bridge = netlink
             .index(&self.bridge)?
             .ok_or_else(|| io::Error::other(format!("bridge {} does not exist", self.bridge)))?;
 
-        let name = interface_name(&self.bridge, pod_uid);
+        let first = addresses.first().expect("invariant: a pod has an address");
+        let name = interface_name(&self.bridge, first.address);
         let namespace = std::os::fd::AsFd::as_fd(&namespace);
         let mtu = self.mtu.load(Ordering::Relaxed);
         match netlink.create_veth_with_mtu(&name, bridge, POD_INTERFACE, namespace, mtu) {
-            // The kernel has not deleted the veth of the pod's previous sandbox yet.
+            // The kernel has not deleted the veth of the last pod with this address yet.
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
-                let old = netlink.index(&name)?.ok_or(error)?;
-                netlink.delete_link(old)?;
+                if let Some(old) = netlink.index(&name)? {
+                    unless_gone(netlink.delete_link(old))?;
+                }
                 netlink.create_veth_with_mtu(&name, bridge, POD_INTERFACE, namespace, mtu)?;
             }
             result => result?,
@@ -253,6 +274,18 @@ impl NodeNetwork {
         netlink.set_up(index)
     }
 
+    /// Takes down the veth of the pod with this first address, if there still is one.
+    pub(super) fn disconnect(&self, address: IpAddr) -> io::Result<()> {
+        let mut netlink = Netlink::open()?;
+        let Some(index) = netlink.index(&interface_name(&self.bridge, address))? else {
+            return Ok(());
+        };
+
+        // A repair that has already listed the port would set it up again.
+        let _repair = self.repairing.lock();
+        unless_gone(netlink.retire(index))
+    }
+
     /// Deletes the bridge, the firewall rules and the routes to other nodes.
     pub(super) fn tear_down(&self) -> io::Result<()> {
         // These fail only if the kernel has no nf_tables, and then there are no rules.
@@ -268,6 +301,14 @@ impl NodeNetwork {
             Some(index) => netlink.delete_link(index),
             None => Ok(()),
         }
+    }
+}
+
+/// The kernel deletes the veth of an ended pod at any moment.
+fn unless_gone(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
+        result => result,
     }
 }
 
@@ -364,12 +405,13 @@ fn stable_mac(name: &str) -> [u8; 6] {
     [0x02, hash[0], hash[1], hash[2], hash[3], hash[4]]
 }
 
-/// Name of the veth's end on the node: at most 15 bytes, unique per pod and agent.
-fn interface_name(bridge: &str, pod_uid: &str) -> String {
+/// Name of the veth's end on the node: at most 15 bytes, unique per address and agent. So no two
+/// interfaces ever have one address.
+fn interface_name(bridge: &str, address: IpAddr) -> String {
     let hash = Sha256::new()
         .chain_update(bridge)
         .chain_update([0])
-        .chain_update(pod_uid)
+        .chain_update(address.to_string())
         .finalize();
     let hexadecimal: String = hash[..6].iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{PORT_PREFIX}{hexadecimal}")
@@ -406,9 +448,36 @@ mod tests {
 
     #[test]
     fn interface_names_are_short_and_unique_per_agent() {
-        let name = interface_name("br-1", "uid");
+        let address = IpAddr::from([10, 1, 0, 2]);
+        let name = interface_name("br-1", address);
         assert!(name.len() <= 15 && is_port(&name) && !is_port("kp0"));
-        assert_ne!(name, interface_name("br-2", "uid"));
+        assert_ne!(name, interface_name("br-2", address));
+    }
+
+    #[test]
+    fn a_repair_leaves_the_interface_of_an_ended_pod_down_and_its_successor_replaces_it() {
+        if crate::runtime::unshare_network_of_thread().is_err() {
+            return eprintln!("skipped: needs root");
+        }
+        let run_dir = tempfile::tempdir().unwrap();
+        let network = NodeNetwork::new("br0", false, run_dir.path());
+        network.set_up("10.1.0.0/24".parse().unwrap()).unwrap();
+        let addresses = network.allocate().unwrap();
+        let ports = || {
+            let mut links = Netlink::open().unwrap().links().unwrap();
+            links.retain(|link| is_port(&link.name));
+            links.iter().map(|link| link.is_up).collect::<Vec<_>>()
+        };
+
+        // This thread stands for the shim.
+        let shim = rustix::thread::gettid().as_raw_pid().cast_unsigned();
+        network.connect(shim, &addresses).unwrap();
+        network.disconnect(addresses[0].address).unwrap();
+        network.repair_links().unwrap();
+        assert_eq!(ports(), [false]);
+
+        network.connect(shim, &addresses).unwrap();
+        assert_eq!(ports(), [true]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kontiki_node_agent::runtime::Runtime;
 use kontiki_node_agent::runtime::plan::{CgroupLimits, QosClass, SandboxPlan};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -182,5 +183,44 @@ fn the_journal_forgets_removed_containers() {
             node.runtime.remove_container(&key).await.unwrap();
             assert_eq!(journal(), before);
         }
+    });
+}
+
+/// The names of the bridge's ports that are up.
+fn ports_of(bridge: &str) -> Vec<String> {
+    let mut ip = std::process::Command::new("ip");
+    ip.args(["-brief", "link", "show", "up", "master", bridge]);
+    let shown = String::from_utf8(ip.output().unwrap().stdout).unwrap();
+    let names = shown.lines().filter_map(|line| line.split('@').next());
+    names.map(str::to_owned).collect()
+}
+
+#[test]
+fn an_interface_goes_down_with_its_pod_although_its_namespace_stays() {
+    on_a_node(|node| async move {
+        node.create(sandbox("other")).await;
+        let others = ports_of(&node.config.bridge);
+        let shim = node.create(sandbox("p")).await.shim_pid;
+        // Like a socket with unsent data.
+        let _namespace = std::fs::File::open(format!("/proc/{shim}/ns/net")).unwrap();
+        assert_eq!(ports_of(&node.config.bridge).len(), 2);
+
+        node.runtime.remove_sandbox("p").await.unwrap();
+
+        assert_eq!(ports_of(&node.config.bridge), others);
+    });
+}
+
+#[test]
+fn the_next_agent_does_not_reuse_the_address_of_a_removed_pod() {
+    on_a_node(|node| async move {
+        let old = node.create(sandbox("old")).await.ip;
+        node.runtime.remove_sandbox("old").await.unwrap();
+
+        let next = Runtime::open(node.config.clone()).await.unwrap();
+        let range = node.pod_cidr.parse().unwrap();
+        next.set_pod_cidr(range).await.unwrap();
+
+        assert_ne!(next.create_sandbox(sandbox("new")).await.unwrap().ip, old);
     });
 }

@@ -76,11 +76,12 @@ impl Changed {
     }
 }
 
-/// Whether a pod's veth has left the bridge while it is up, or has just been set down.
+/// Whether a pod's veth has left the bridge while it is up, or has just been set down while its
+/// pod runs.
 fn is_detached(port: &Link, message: &[u8]) -> bool {
     // `ifi_change` has further bits when the kernel creates or deletes an interface.
     let changed = split_link(message).map(|(header, _)| header.change_mask);
-    let is_set_down = !port.is_up && changed == Some(LinkFlags::Up);
+    let is_set_down = !port.is_up && !port.is_retired && changed == Some(LinkFlags::Up);
     is_set_down || (port.is_up && port.bridge.is_none())
 }
 

@@ -251,9 +251,8 @@ impl Inner {
         }
 
         let inner = Arc::clone(self);
-        let pod_uid = plan.pod_uid.clone();
         let ips = addresses.iter().map(|pod| pod.address).collect();
-        let connect = move || inner.network.connect(&pod_uid, shim_pid, &addresses);
+        let connect = move || inner.network.connect(shim_pid, &addresses);
         blocking(connect)
             .await
             .map(|()| ips)

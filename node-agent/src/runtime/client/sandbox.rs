@@ -302,8 +302,8 @@ impl Inner {
         }
     }
 
-    /// Removes the cgroups, writable layers and state directory of a dead shim. Returns the pod
-    /// address to release.
+    /// Removes the cgroups, writable layers and state directory of a dead shim, and takes its
+    /// interface down. Returns the pod address to release.
     pub(super) async fn clean_up(
         self: &Arc<Self>,
         pod_uid: &str,
@@ -335,12 +335,20 @@ impl Inner {
         if let Err(error) = self.cni_delete(pod_uid, None).await {
             tracing::warn!(%error, pod_uid, "a CNI plugin cannot disconnect the pod");
         }
+        let address = state.sandbox.and_then(|(_, sandbox)| sandbox.ip);
+        if let Some(address) = address {
+            let inner = Arc::clone(self);
+            blocking(move || inner.network.disconnect(address))
+                .await
+                .map_err(RuntimeError::io("cannot take the pod's interface down"))?;
+        }
+
         for container in &state.containers {
             remove_directory(container.plan.scratch_dir.join(&container.plan.id)).await;
         }
         // Last, so that a cleanup that has failed finds the journal again.
         remove_directory(directory).await;
-        Ok(state.sandbox.and_then(|(_, sandbox)| sandbox.ip))
+        Ok(address)
     }
 }
 

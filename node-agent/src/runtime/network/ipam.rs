@@ -1,14 +1,16 @@
 //! Allocates pod addresses from the node's podCIDR. Pure: the caller passes the time.
 //!
 //! The first address is the bridge's. Allocation is round-robin, and a released address is
-//! quarantined, so that late packets for a removed pod do not reach a new one. Nothing is stored:
-//! after a restart the runtime reserves the addresses found in the shims' journals.
+//! quarantined, so that late packets for a removed pod do not reach a new one. Peers outlive the
+//! agent, so its successor [resumes](Ipam::resume) both. The shims' journals say which addresses
+//! are still in use.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use kontiki_rules::network::Network;
+use serde::{Deserialize, Serialize};
 
 use crate::runtime::limits::ADDRESS_REUSE_DELAY;
 
@@ -21,12 +23,40 @@ pub(super) struct Ipam {
     cursor: u128,
 }
 
+/// What the next agent needs of an [`Ipam`]. Times count from the machine's start.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Saved {
+    taken: Vec<(IpAddr, Option<Duration>)>,
+    cursor: IpAddr,
+}
+
 impl Ipam {
     pub(super) fn new(network: Network) -> Self {
         Self {
             network,
             taken: BTreeMap::new(),
             cursor: 2,
+        }
+    }
+
+    /// An address that was in use counts as released now, until it is [reserved](Self::reserve).
+    pub(super) fn resume(network: Network, saved: Saved, now: Duration) -> Self {
+        let mut ipam = Self::new(network);
+        for (address, released) in saved.taken {
+            ipam.release(address, released.unwrap_or(now));
+        }
+
+        ipam.cursor = ipam.cursor.max(network.offset(saved.cursor).unwrap_or(0));
+        ipam
+    }
+
+    pub(super) fn saved(&self) -> Saved {
+        let taken = self.taken.iter();
+        Saved {
+            taken: taken
+                .map(|(offset, released)| (self.network.nth(*offset), *released))
+                .collect(),
+            cursor: self.network.nth(self.cursor),
         }
     }
 
@@ -64,10 +94,11 @@ impl Ipam {
             .map(|(offset, _)| *offset)
     }
 
-    /// Marks an address as used.
+    /// Marks an address as used. If it is unknown, no cursor was saved, so that goes after it.
     pub(super) fn reserve(&mut self, address: IpAddr) {
-        if let Some(offset) = self.network.offset(address) {
-            self.taken.insert(offset, None);
+        if let Some(offset) = self.network.offset(address)
+            && self.taken.insert(offset, None).is_none()
+        {
             self.cursor = self.cursor.max(offset + 1);
         }
     }
@@ -115,6 +146,27 @@ mod tests {
         assert_eq!(ipam.allocate(Duration::ZERO), None);
         ipam.release(only, Duration::ZERO);
         assert_eq!(ipam.allocate(Duration::from_secs(1)), Some(only));
+    }
+
+    #[test]
+    fn a_restart_changes_nothing_about_the_order_of_addresses() {
+        let address = |last| IpAddr::from([10, 1, 2, last]);
+        let mut before = ipam("10.1.2.0/29");
+        while before.allocate(Duration::ZERO).is_some() {}
+        for last in [2, 3, 5] {
+            before.release(address(last), Duration::ZERO);
+        }
+        let now = ADDRESS_REUSE_DELAY;
+        assert_eq!(before.allocate(now), Some(address(2)));
+        before.release(address(4), now);
+
+        // The pod with .2 has ended without an agent.
+        let later = now + Duration::from_secs(1);
+        let mut after = Ipam::resume(before.network, before.saved(), later);
+        after.reserve(address(6));
+
+        let order: Vec<_> = std::iter::from_fn(|| after.allocate(later)).collect();
+        assert_eq!(order, [3, 5, 4, 2].map(address));
     }
 
     #[test]

@@ -37,6 +37,8 @@ pub(crate) use self::routes::{
 pub(crate) use self::wireguard::WireGuard;
 
 const IPV4_BITS: u8 = 32;
+/// The alias of a veth whose pod has ended.
+const RETIRED: &str = "ended";
 pub(crate) const ETHERNET_MTU: u32 = 1500;
 
 /// A netlink socket in the network namespace in which it was opened.
@@ -137,6 +139,16 @@ impl Netlink {
     /// Packets sent over the interface are then dropped silently.
     pub fn set_down(&mut self, index: u32) -> io::Result<()> {
         self.set_state(index, false)
+    }
+
+    /// Takes a pod's veth down for good. The kernel sets the alias first, so even the notification
+    /// tells this from damage.
+    pub(crate) fn retire(&mut self, port: u32) -> io::Result<()> {
+        let mut header = link(port);
+        header.change_mask = LinkFlags::Up;
+
+        let alias = LinkAttribute::IfAlias(RETIRED.to_owned());
+        self.exchange(request(libc::RTM_NEWLINK, 0, &header, &[alias])?)
     }
 
     pub(crate) fn set_bridge(&mut self, port: u32, bridge: u32) -> io::Result<()> {

@@ -8,7 +8,9 @@ use std::sync::atomic::Ordering;
 use kontiki_rules::network::Networks;
 
 use super::netlink::Link;
-use super::{Netlink, NodeNetwork, boundary_rules, is_port, make_bridge, stable_mac, sysctls};
+use super::{
+    Netlink, NodeNetwork, boundary_rules, is_port, make_bridge, stable_mac, sysctls, unless_gone,
+};
 
 impl NodeNetwork {
     fn networks(&self) -> Option<Networks> {
@@ -27,18 +29,16 @@ impl NodeNetwork {
         let is_isolated = sysctls::ports_need_isolation();
         let is_outdated = self.is_isolation_outdated();
 
+        let repairing = self.repairing.lock();
         let needs_repair = |port: &Link| is_outdated || !port.is_up || port.bridge != Some(bridge);
         for port in self
             .own_ports(&mut netlink, bridge)?
             .into_iter()
             .filter(needs_repair)
         {
-            match attach(&mut netlink, port.index, bridge, is_isolated) {
-                // Its pod has ended meanwhile.
-                Err(error) if error.raw_os_error() == Some(libc::ENODEV) => {}
-                result => result?,
-            }
+            unless_gone(attach(&mut netlink, port.index, bridge, is_isolated))?;
         }
+        drop(repairing);
         *self.are_ports_isolated.lock() = Some(is_isolated);
 
         // The kernel forgets even permanent neighbours when their interface goes down.
@@ -70,7 +70,8 @@ impl NodeNetwork {
         let mut ports = self.ports.lock();
         let mut links = netlink.links()?;
         links.retain(|link| {
-            is_port(&link.name) && (link.bridge == Some(bridge) || ports.contains(&link.index))
+            let is_ours = link.bridge == Some(bridge) || ports.contains(&link.index);
+            is_port(&link.name) && is_ours && !link.is_retired
         });
         *ports = links.iter().map(|link| link.index).collect();
         Ok(links)

@@ -47,6 +47,8 @@ pub(crate) struct Link {
     pub index: u32,
     pub name: String,
     pub is_up: bool,
+    /// Whether it is down because its pod has ended.
+    pub is_retired: bool,
     /// The bridge of which it is a port.
     pub bridge: Option<u32>,
 }
@@ -59,6 +61,8 @@ impl Link {
             index: header.index,
             name: text(find(rest, &[libc::IFLA_IFNAME])?),
             is_up: header.flags.contains(LinkFlags::Up),
+            is_retired: find(rest, &[libc::IFLA_IFALIAS])
+                .is_some_and(|it| text(it) == super::RETIRED),
             bridge: find(rest, &[libc::IFLA_MASTER]).and_then(number),
         })
     }
