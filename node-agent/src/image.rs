@@ -95,7 +95,7 @@ pub enum PullError {
     /// The image lacks a required signature.
     #[error("{0}")]
     Untrusted(String),
-    /// The image is corrupt, too large or unsupported, or the disk failed.
+    /// The image is corrupt, too large or unsupported, or its download or the disk failed.
     #[error("{0}")]
     Failed(String),
 }
@@ -139,17 +139,22 @@ pub async fn pull_with_progress(
     interval: Duration,
     report: impl Fn(Progress),
 ) -> Result<Image, PullError> {
-    let mut pull = std::pin::pin!(crate::metrics::operation(
-        "pull_image",
-        images.pull(reference, credentials)
-    ));
+    let pull = images.pull(reference, credentials);
+    let progress = || images.progress(reference, credentials);
+    follow_pull(pull, interval, || progress().into_iter().for_each(&report)).await
+}
+
+/// Waits for a pull, and calls `tick` at every `interval`.
+pub(crate) async fn follow_pull(
+    pull: impl Future<Output = Result<Image, PullError>>,
+    interval: Duration,
+    tick: impl Fn(),
+) -> Result<Image, PullError> {
+    let mut pull = std::pin::pin!(crate::metrics::operation("pull_image", pull));
     loop {
         match tokio::time::timeout(interval, &mut pull).await {
             Ok(result) => return result,
-            Err(_) => images
-                .progress(reference, credentials)
-                .into_iter()
-                .for_each(&report),
+            Err(_) => tick(),
         }
     }
 }
@@ -164,6 +169,17 @@ pub trait Images: Send + Sync {
     /// Resolves a reference at its registry and downloads missing layers. Concurrent pulls of one
     /// reference are coalesced.
     async fn pull(&self, reference: &str, credentials: &[Credential]) -> Result<Image, PullError>;
+    /// Like [`pull`](Self::pull), for a caller that has an image to fall back on. The registry and
+    /// each mirror have only `timeout` for their first response. The error is
+    /// [`PullError::Unreachable`] only if none has said what the reference stands for.
+    async fn pull_if_reachable(
+        &self,
+        reference: &str,
+        credentials: &[Credential],
+        _timeout: Duration,
+    ) -> Result<Image, PullError> {
+        self.pull(reference, credentials).await
+    }
     /// Of a pull in flight, once its size is known.
     fn progress(&self, reference: &str, credentials: &[Credential]) -> Option<Progress>;
     /// All local images, for the Node's status.

@@ -4,6 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
@@ -30,6 +32,10 @@ use crate::keyed_lock::KeyedLock;
 struct Pull {
     result: OnceCell<Result<Image, PullError>>,
     progress: Mutex<Progress>,
+    /// How long each source has for its first response, if less than for any other.
+    first_response_timeout: Option<Duration>,
+    /// Whether a source has said what the reference stands for.
+    is_resolved: AtomicBool,
 }
 
 impl Pull {
@@ -114,6 +120,35 @@ impl PullingStore {
             .collect()
     }
 
+    /// Joins the pull of this reference, or makes `new` that pull.
+    async fn pull_once(
+        &self,
+        text: &str,
+        credentials: &[Credential],
+        new: Pull,
+    ) -> Result<Image, PullError> {
+        let reference = parse(text)?;
+        let key = (reference.clone(), credentials.to_vec());
+        let shared = (self.pulls.lock().entry(key.clone()))
+            .or_insert_with(|| Arc::new(new))
+            .clone();
+        let result = shared
+            .result
+            .get_or_init(|| self.pull_now(&reference, credentials, &shared))
+            .await
+            .clone();
+
+        // Another caller may have removed the entry already, and a later pull have taken its key.
+        let mut pulls = self.pulls.lock();
+        if pulls
+            .get(&key)
+            .is_some_and(|current| Arc::ptr_eq(current, &shared))
+        {
+            pulls.remove(&key);
+        }
+        result
+    }
+
     async fn pull_now(
         &self,
         reference: &Reference,
@@ -138,7 +173,14 @@ impl PullingStore {
         let pulled = self
             .pull_from(reference, reference, credentials, pull)
             .await;
-        pulled.map_err(|error| error.reworded(|text| format!("{reference}: {text}{failures}")))
+        let has_fallback = pull.first_response_timeout.is_some();
+        let is_fallback_stale = has_fallback && pull.is_resolved.load(Ordering::Relaxed);
+        let error = match pulled {
+            Ok(image) => return Ok(image),
+            Err(PullError::Unreachable(text)) if is_fallback_stale => PullError::Failed(text),
+            Err(error) => error,
+        };
+        Err(error.reworded(|text| format!("{reference}: {text}{failures}")))
     }
 
     /// Stores `source` as `reference`. A mirror gets only the credentials that name it.
@@ -149,8 +191,10 @@ impl PullingStore {
         credentials: &[Credential],
         pull: &Arc<Pull>,
     ) -> Result<Image, PullError> {
-        let (session, access, Resolved { digest, content }) =
-            self.resolve_with(source, reference, credentials).await?;
+        let (session, access, Resolved { digest, content }) = self
+            .resolve_with(source, reference, credentials, pull)
+            .await?;
+        pull.is_resolved.store(true, Ordering::Relaxed);
 
         // The signature is verified before any layer is downloaded.
         let keys = self.keys_for(reference);
@@ -191,6 +235,7 @@ impl PullingStore {
         source: &Reference,
         reference: &Reference,
         credentials: &[Credential],
+        pull: &Pull,
     ) -> Result<(Arc<Session>, Access, Resolved), PullError> {
         let (of_node, failures) = self.node_credentials(source).await;
         let mut attempts = Vec::new();
@@ -203,9 +248,11 @@ impl PullingStore {
 
         // The pull is anonymous only if no credential matches.
         let mut left = attempts.into_iter();
+        let mut first_response_timeout = pull.first_response_timeout;
         loop {
             let (credential, access) = left.next().unwrap_or((None, Access::Everyone));
             let session = self.registry.session(source, reference, credential)?;
+            let session = session.with_first_response_timeout(first_response_timeout.take());
             match resolve(&session, &self.store, reference).await {
                 Ok(resolved) => return Ok((Arc::new(session), access, resolved)),
                 Err(PullError::Refused(_)) if left.len() > 0 => {}
@@ -380,24 +427,20 @@ impl Images for PullingStore {
     }
 
     async fn pull(&self, text: &str, credentials: &[Credential]) -> Result<Image, PullError> {
-        let reference = parse(text)?;
-        let key = (reference.clone(), credentials.to_vec());
-        let shared = self.pulls.lock().entry(key.clone()).or_default().clone();
-        let result = shared
-            .result
-            .get_or_init(|| self.pull_now(&reference, credentials, &shared))
-            .await
-            .clone();
+        self.pull_once(text, credentials, Pull::default()).await
+    }
 
-        // Another caller may have removed the entry already, and a later pull have taken its key.
-        let mut pulls = self.pulls.lock();
-        if pulls
-            .get(&key)
-            .is_some_and(|current| Arc::ptr_eq(current, &shared))
-        {
-            pulls.remove(&key);
-        }
-        result
+    async fn pull_if_reachable(
+        &self,
+        text: &str,
+        credentials: &[Credential],
+        timeout: Duration,
+    ) -> Result<Image, PullError> {
+        let pull = Pull {
+            first_response_timeout: Some(timeout),
+            ..Pull::default()
+        };
+        self.pull_once(text, credentials, pull).await
     }
 
     fn progress(&self, reference: &str, credentials: &[Credential]) -> Option<Progress> {

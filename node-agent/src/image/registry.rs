@@ -16,7 +16,7 @@ mod transport;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, HeaderMap, LOCATION, RANGE, WWW_AUTHENTICATE};
@@ -34,7 +34,9 @@ use self::response::{Failure, document, failure};
 use self::throttling::Throttled;
 use self::transport::Transport;
 use super::digest::{self, Digest};
-use super::limits::{REDIRECTS_MAX, RETRIES_MAX, RETRY_DELAY_FIRST, RETRY_WAIT_MAX};
+use super::limits::{
+    REDIRECTS_MAX, RESPONSE_TIMEOUT, RETRIES_MAX, RETRY_DELAY_FIRST, RETRY_WAIT_MAX,
+};
 use super::reference::Reference;
 use super::{Credential, PullError};
 
@@ -63,6 +65,8 @@ pub(crate) struct Session {
     query: String,
     credential: Option<Credential>,
     authorizations: Mutex<HashMap<Endpoint, String>>,
+    /// Replaces [`RESPONSE_TIMEOUT`] for the next request.
+    first_response_timeout: Mutex<Option<Duration>>,
 }
 
 /// A request, apart from the URL and the authorization, which change with each redirect.
@@ -117,11 +121,19 @@ impl Registry {
             base,
             credential,
             authorizations: Mutex::default(),
+            first_response_timeout: Mutex::default(),
         })
     }
 }
 
 impl Session {
+    pub(crate) fn with_first_response_timeout(self, timeout: Option<Duration>) -> Self {
+        Self {
+            first_response_timeout: Mutex::new(timeout),
+            ..self
+        }
+    }
+
     /// Asks for the digest of a tag with HEAD, which Docker Hub does not count as a pull. `None` if
     /// the registry does not say. A GET then finds out why, since only its response has a message.
     pub(crate) async fn manifest_digest(&self, version: &str) -> Result<Option<Digest>, PullError> {
@@ -343,7 +355,11 @@ impl Session {
         if let Some(authorization) = authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        self.registry.transport.send(&self.home, url, request).await
+
+        let timeout = self.first_response_timeout.lock().take();
+        let timeout = timeout.unwrap_or(RESPONSE_TIMEOUT);
+        let transport = &self.registry.transport;
+        transport.send(&self.home, url, request, timeout).await
     }
 }
 

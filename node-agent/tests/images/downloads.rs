@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kontiki_node_agent::image::pull::PullingStore;
-use kontiki_node_agent::image::{Credential, Images as _, Progress, pull_with_progress};
+use kontiki_node_agent::image::{Credential, Images as _, Progress, PullError, pull_with_progress};
 
 use crate::artifacts::{Artifact, Layer, digest};
 use crate::registry::{Access, Fault, Registry};
@@ -95,4 +95,61 @@ async fn the_registry_is_asked_only_if_the_mirror_fails() {
         assert_eq!(image.repo_tags, [origin.name("app:1")]);
         assert_eq!(origin.served("team/app:1"), requests, "{access:?}");
     }
+}
+
+#[tokio::test]
+async fn only_the_first_response_of_a_registry_has_to_be_quick() {
+    let slow = Fault::Throttled {
+        seconds: 3,
+        times: 1,
+    };
+    let registry = registry(Access::Token, Some(slow)).await;
+    let dir = tempfile::tempdir().unwrap();
+    let store = PullingStore::open(dir.path()).unwrap();
+
+    let name = registry.name("app:1");
+    let pulled = store
+        .pull_if_reachable(&name, &[], Duration::from_secs(2))
+        .await;
+
+    assert_eq!(pulled.unwrap().id, artifact().id());
+}
+
+#[tokio::test]
+async fn a_silent_registry_is_unreachable_although_its_mirror_answers() {
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = silent.local_addr().unwrap();
+    let mirror = Registry::start(Access::Open).await;
+    let mirrors = vec![format!("{address}={}", mirror.address()).parse().unwrap()];
+    let dir = tempfile::tempdir().unwrap();
+    let store = PullingStore::open(dir.path())
+        .unwrap()
+        .with_mirrors(mirrors);
+
+    let name = format!("{address}/team/app:1");
+    let pulled = store
+        .pull_if_reachable(&name, &[], Duration::from_secs(1))
+        .await;
+
+    assert!(
+        matches!(&pulled, Err(PullError::Unreachable(text)) if text.contains("no response within 1 s")),
+        "{pulled:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_registry_that_has_named_the_image_is_not_unreachable() {
+    let registry = registry(Access::Token, Some(Fault::Status(503))).await;
+    let dir = tempfile::tempdir().unwrap();
+    let store = PullingStore::open(dir.path()).unwrap();
+
+    let name = registry.name("app:1");
+    let pulled = store
+        .pull_if_reachable(&name, &[], Duration::from_secs(30))
+        .await;
+
+    assert!(
+        matches!(&pulled, Err(PullError::Failed(text)) if text.contains("503")),
+        "{pulled:?}"
+    );
 }

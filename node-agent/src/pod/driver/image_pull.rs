@@ -1,7 +1,7 @@
 //! Provides the image for a container start, according to the pull policy.
 //!
 //! `Always` contacts the registry. An imported image may not exist in any registry, so it is used
-//! if the registry does not respond within [`IMPORTED_TIMEOUT`]; see [`crate::image`].
+//! if the registry does not begin to respond within [`IMPORTED_TIMEOUT`]; see [`crate::image`].
 
 #![allow(clippy::disallowed_methods)]
 
@@ -15,13 +15,13 @@ use kontiki_rules::images::HOST_IMAGE;
 use super::context::Context;
 use crate::client::recorder::Note;
 use crate::image::{
-    Access, Credential, Image, Origin, Progress, PullError, pinned_images, pull_with_progress,
+    Access, Credential, Image, Origin, Progress, PullError, follow_pull, pinned_images,
 };
 use crate::pod::go_duration::go_duration;
 use crate::pod::machine::ImageRef;
 use crate::pod::pull_secrets;
 
-/// How long to wait for the registry if the image was imported.
+/// How long to wait for the registry's first response if the image was imported.
 const IMPORTED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between the Events about a long pull.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
@@ -224,21 +224,17 @@ async fn pull(
 ) -> Result<(Image, bool), PullError> {
     let imported = present.filter(|image| image.origin == Origin::Imported);
     let credentials = pull_credentials(context, pod).await;
-    let pull = pull_with_progress(
-        &*context.images,
-        name,
-        &credentials,
-        PROGRESS_INTERVAL,
-        report,
-    );
+    let images = &context.images;
+    let pull = match imported {
+        None => images.pull(name, &credentials),
+        Some(_) => images.pull_if_reachable(name, &credentials, IMPORTED_TIMEOUT),
+    };
+    let progress = || images.progress(name, &credentials);
+    let tick = || progress().into_iter().for_each(&report);
 
-    match imported {
-        None => pull.await.map(|image| (image, true)),
-        Some(imported) => match tokio::time::timeout(IMPORTED_TIMEOUT, pull).await {
-            Ok(Ok(image)) => Ok((image, true)),
-            Err(_) | Ok(Err(PullError::Unreachable(_))) => Ok((imported, false)),
-            Ok(Err(error)) => Err(error),
-        },
+    match (follow_pull(pull, PROGRESS_INTERVAL, tick).await, imported) {
+        (Err(PullError::Unreachable(_)), Some(imported)) => Ok((imported, false)),
+        (pulled, _) => pulled.map(|image| (image, true)),
     }
 }
 
