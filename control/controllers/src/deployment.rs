@@ -195,13 +195,20 @@ fn sets(cluster: &Cluster, deployment: &Deployment) -> (Vec<Arc<ReplicaSet>>, Ve
     (owned, claims)
 }
 
+/// Whether old pods end before new ones start.
+pub(crate) fn is_recreating(deployment: &Deployment) -> bool {
+    let strategy = deployment.spec.strategy.as_ref();
+    strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate")
+}
+
 fn goal(deployment: &Deployment) -> Goal {
     let spec = &deployment.spec;
     let replicas = i64::from(spec.replicas.unwrap_or(1));
     let given = spec.strategy.as_ref();
-    let strategy = match given.and_then(|given| given.type_.as_deref()) {
-        Some("Recreate") => Strategy::Recreate,
-        _ => Strategy::RollingUpdate,
+    let strategy = if is_recreating(deployment) {
+        Strategy::Recreate
+    } else {
+        Strategy::RollingUpdate
     };
     let rolling = match strategy {
         Strategy::RollingUpdate => given.and_then(|given| given.rolling_update.as_ref()),

@@ -4,7 +4,7 @@
 //! [`crate::cluster::heartbeats`] decides when silence means that a node has failed. The node is
 //! then marked as Unknown and tainted ([`health`]). Its pods are marked as not ready, which is
 //! reversible. What is not reversible waits: pods are deleted when their toleration expires
-//! ([`eviction`]), and sooner only if they are interchangeable and have a place to go
+//! ([`eviction`]), and sooner only if they may run twice ([`single_writer`]) and have a place to go
 //! ([`replicas`]). At last they are removed without confirmation by the agent ([`removal`]).
 
 use k8s_openapi::api::core::v1::Node;
@@ -24,6 +24,7 @@ mod eviction;
 mod health;
 mod removal;
 mod replicas;
+mod single_writer;
 
 const COMPONENT: &str = "node-controller";
 

@@ -6,9 +6,12 @@
 //! scheduler, remove it from here.
 
 use std::any::Any;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
+
+use crate::volumes::ends_with_pod;
 
 /// The form in which controllers and the scheduler keep an object.
 pub fn compact<K: Any + Clone>(mut object: K) -> Arc<K> {
@@ -22,18 +25,18 @@ pub fn compact<K: Any + Clone>(mut object: K) -> Arc<K> {
 
 fn trim_pod(pod: &mut Pod) {
     if let Some(spec) = &mut pod.spec {
-        let init_containers = spec.init_containers.iter_mut().flatten();
-        init_containers
-            .chain(&mut spec.containers)
-            .for_each(trim_container);
-
         if let Some(volumes) = &mut spec.volumes {
-            // Only claims, and the disks that the scheduler keeps apart, are read from the cache.
-            volumes.retain(|volume| {
-                volume.persistent_volume_claim.is_some()
-                    || volume.ephemeral.is_some()
-                    || volume.iscsi.is_some()
-            });
+            volumes.retain(|volume| !ends_with_pod(volume));
+        }
+
+        // Only their mounts say whether a pod writes to these.
+        let directories: HashSet<&str> = (spec.volumes.iter().flatten())
+            .filter(|volume| volume.host_path.is_some() || volume.nfs.is_some())
+            .map(|volume| volume.name.as_str())
+            .collect();
+        let init_containers = spec.init_containers.iter_mut().flatten();
+        for container in init_containers.chain(&mut spec.containers) {
+            trim_container(container, &directories);
         }
     }
 
@@ -48,13 +51,17 @@ fn trim_pod(pod: &mut Pod) {
     }
 }
 
-fn trim_container(container: &mut Container) {
+fn trim_container(container: &mut Container, directories: &HashSet<&str>) {
+    let mut mounts = container.volume_mounts.take().unwrap_or_default();
+    mounts.retain(|mount| directories.contains(mount.name.as_str()));
+
     *container = Container {
         name: std::mem::take(&mut container.name),
         image: container.image.take(),
         ports: container.ports.take(),
         resources: container.resources.take(),
         restart_policy: container.restart_policy.take(),
+        volume_mounts: Some(mounts).filter(|mounts| !mounts.is_empty()),
         ..Container::default()
     };
 }

@@ -57,6 +57,16 @@ fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
     }
 }
 
+/// Whether the volume is certain to keep nothing beyond its pod. A type that is new is not.
+pub fn ends_with_pod(volume: &Volume) -> bool {
+    volume.empty_dir.is_some()
+        || volume.config_map.is_some()
+        || volume.secret.is_some()
+        || volume.downward_api.is_some()
+        || volume.projected.is_some()
+        || volume.image.is_some()
+}
+
 /// The pod's volumes that are backed by claims, with the claims' keys.
 pub fn claims_of(pod: &Pod) -> impl Iterator<Item = (&Volume, Key)> {
     let volumes = pod

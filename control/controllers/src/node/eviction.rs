@@ -195,13 +195,24 @@ fn eviction_at(
         return taints::toleration_s(pod, taint).map(after);
     }
 
-    let seconds = match cluster.unreachable_toleration_s {
-        _ if is_tied_to(cluster, pod, node) => return None,
-        _ if is_marked(pod) => 0,
-        Some(seconds) if has_default_toleration(pod, taint) => seconds,
-        _ => taints::toleration_s(pod, taint)?,
+    if is_tied_to(cluster, pod, node) {
+        return None;
+    }
+
+    let seconds = if is_marked(pod) {
+        0
+    } else {
+        failure_toleration_s(cluster, pod, taint)?
     };
     Some(after(seconds).max(failed_at(cluster, node, now)?))
+}
+
+/// How long the pod tolerates the taint of a failed node; `None` is for ever.
+pub(super) fn failure_toleration_s(cluster: &Cluster, pod: &Pod, taint: &Taint) -> Option<i64> {
+    match cluster.unreachable_toleration_s {
+        Some(seconds) if has_default_toleration(pod, taint) => Some(seconds),
+        _ => taints::toleration_s(pod, taint),
+    }
 }
 
 /// Whether the pod tolerates the taint only as admission makes every pod do.
@@ -216,7 +227,7 @@ pub(super) fn has_default_toleration(pod: &Pod, taint: &Taint) -> bool {
 }
 
 /// Whether the pod has a volume that no other node can mount.
-fn is_tied_to(cluster: &Cluster, pod: &Pod, node: &Node) -> bool {
+pub(super) fn is_tied_to(cluster: &Cluster, pod: &Pod, node: &Node) -> bool {
     let is_only_here = |volume: &Arc<PersistentVolume>| {
         let Some(spec) = &volume.spec else {
             return false;

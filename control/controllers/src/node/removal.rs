@@ -4,7 +4,8 @@
 //! partitioned node. For most pods it is safe here, because an agent that reconnects stops all pods
 //! that the API no longer has. Pods of a StatefulSet must never run twice, so they are removed only
 //! after their node has [fenced](kontiki_rules::fencing) them. So are pods with a device that
-//! other nodes can reach, since their removal gives it to the next pod.
+//! other nodes can reach, since their removal gives it to the next pod. Other single writers
+//! stay for as long as they tolerate the silence, so that a rollout or a drain does not shorten it.
 
 use std::time::Duration;
 
@@ -12,12 +13,14 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Toleration};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
-use kontiki_informers::volumes;
+use kontiki_informers::{object, volumes};
 use kontiki_rules::annotations::ENDS_PODS;
 use kontiki_rules::fencing;
 use kontiki_rules::kubelet::is_kubelet;
 use kontiki_rules::taints::{DEFAULT_TOLERATION_S, no_execute, tolerates};
 
+use super::eviction::{failure_toleration_s, is_tied_to};
+use super::single_writer::holds_successor_back;
 use super::{OUT_OF_SERVICE, UNREACHABLE, failed_at};
 use crate::cluster::devices::has_remote_device;
 use crate::cluster::nodes::{evicts, is_ready, is_unknown, taints_of};
@@ -58,7 +61,16 @@ pub(super) fn removal_at(
             .deletion_timestamp
             .as_ref()
             .map_or(now, |time| time.0);
-        deleted.max(since).checked_add(wait).ok()?
+
+        // The successor of a pod with a local volume waits for the same node anyway.
+        let is_held = holds_successor_back(cluster, pod) && !is_tied_to(cluster, pod, node);
+        let held_s = if is_held {
+            failure_toleration_s(cluster, pod, taint)?
+        } else {
+            0
+        };
+        let tolerated = object::seconds_after(since, held_s);
+        deleted.max(tolerated).checked_add(wait).ok()?
     };
     Some(due.max(failed_at(cluster, node, now)?))
 }

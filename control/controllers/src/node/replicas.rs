@@ -14,14 +14,13 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::Index;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
-use kontiki_informers::volumes;
-use kontiki_rules::devices;
 use kontiki_rules::taints::tolerates;
 use kontiki_scheduler::decide::{Decision, schedule};
 use kontiki_scheduler::profile::Profiles;
 use kontiki_scheduler::view::ClusterView;
 
 use super::eviction::{has_default_toleration, is_marked, mark};
+use super::single_writer::may_run_twice;
 use super::{COMPONENT, failed_at};
 use crate::cluster::nodes::{is_failure, ready_status, taints_of};
 use crate::cluster::{Changed, Cluster};
@@ -180,7 +179,8 @@ fn unreplaced<'a>(cluster: &Cluster, mut leaving: Vec<Replica<'a>>) -> Vec<Repli
 }
 
 impl<'a> Replica<'a> {
-    /// `None` if the pod has data, an owner that would not replace it, or a toleration of its own.
+    /// `None` if the pod must not run twice, has an owner that would not replace it, or has a
+    /// toleration of its own.
     fn of(cluster: &'a Cluster, pod: &'a Arc<Pod>, taint: &Taint) -> Option<Self> {
         let replica = Self::owned_by::<ReplicaSet>(cluster, pod);
         let replica = replica.or_else(|| Self::owned_by::<ReplicationController>(cluster, pod))?;
@@ -192,10 +192,8 @@ impl<'a> Replica<'a> {
             .iter()
             .flatten()
             .any(|toleration| tolerates(toleration, taint));
-        let is_plain = has_default_toleration(pod, taint)
-            && !has_chosen
-            && volumes::claims_of(pod).next().is_none()
-            && devices::claim_names(pod).next().is_none();
+        let is_plain =
+            has_default_toleration(pod, taint) && !has_chosen && may_run_twice(cluster, pod);
         (is_plain && !pods::is_finished(pod)).then_some(replica)
     }
 

@@ -179,6 +179,18 @@ fn a_deleted_pod_on_a_failed_node_is_removed_without_its_agent() {
 }
 
 #[test]
+fn a_deleted_pod_keeps_a_claim_for_one_pod_until_its_toleration_ends() {
+    for (source, expected) in [("hostPath", 310), ("local", 35)] {
+        let deleted = pod(json!({"metadata": {"deletionTimestamp": stamp(30)}}));
+        let mut objects = with_volume(deleted, json!({source: {"path": "/v"}}));
+        objects[1]["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
+
+        let removed_at = Timeline::with_failed_node(objects).deleted_at();
+        assert_eq!(removed_at, Some(expected), "{source}");
+    }
+}
+
+#[test]
 fn a_pod_of_a_stateful_set_is_removed_only_after_its_node_has_stopped_it() {
     let db = |seconds, annotations: Value| {
         let metadata = json!({"deletionTimestamp": stamp(5), "ownerReferences": owner("StatefulSet"), "annotations": annotations});

@@ -94,6 +94,68 @@ fn only_interchangeable_pods_without_a_wish_of_their_own_move() {
 }
 
 #[test]
+fn a_replica_that_writes_to_a_volume_that_outlives_it_stays() {
+    let lun = |read_only| json!({"iscsi": {"targetPortal": "p", "iqn": "i", "lun": 0, "readOnly": read_only}});
+    let share = json!({"nfs": {"server": "s", "path": "/"}});
+    let path = json!({"hostPath": {"path": "/data"}});
+
+    for (mut volume, is_mounted_read_only, expected) in [
+        (json!({"emptyDir": {}}), false, "p"),
+        (json!({"projected": {}}), false, "p"),
+        (path.clone(), false, ""),
+        (path, true, "p"),
+        (share.clone(), false, ""),
+        (share, true, "p"),
+        (lun(false), true, ""),
+        (lun(true), false, "p"),
+        (json!({"fc": {}}), false, ""),
+        (json!({"flexVolume": {"driver": "d"}}), false, ""),
+        (json!({"csi": {"driver": "d"}}), false, ""),
+        (json!({"csi": {"driver": "d", "readOnly": true}}), true, "p"),
+        (json!({"ephemeral": {}}), false, ""),
+    ] {
+        volume["name"] = "v".into();
+        let mount = json!({"name": "v", "mountPath": "/v", "readOnly": is_mounted_read_only});
+        let spec =
+            json!({"volumes": [volume], "containers": [{"name": "c", "volumeMounts": [mount]}]});
+
+        let timeline = Timeline::with_failed_node([
+            set("ReplicaSet", 1, json!({})),
+            replica("p", json!({"spec": spec})),
+        ]);
+        assert_eq!(timeline.moved(), expected, "{spec}");
+    }
+}
+
+/// A Deployment with its ReplicaSet and the pod `p`.
+fn deployed(strategy: &str, change: Value) -> Timeline {
+    let mut replicas = set("ReplicaSet", 1, json!({}));
+    replicas["metadata"]["ownerReferences"] = owner("Deployment");
+    let mut deployment = set("Deployment", 1, json!({}));
+    deployment["spec"]["strategy"] = json!({"type": strategy});
+
+    Timeline::with_failed_node([deployment, replicas, replica("p", change)])
+}
+
+#[test]
+fn a_replica_under_recreate_gets_the_default_time() {
+    assert_eq!(deployed("RollingUpdate", json!({})).moved(), "p");
+    assert_eq!(deployed("Recreate", json!({})).moved(), "");
+    assert_eq!(deployed("Recreate", json!({})).deleted_at(), Some(305));
+}
+
+#[test]
+fn a_rollout_does_not_replace_a_single_writer_before_its_toleration_ends() {
+    let mut deleted = json!({"metadata": {"deletionTimestamp": stamp(30)}});
+    let removed_at = |strategy, pod: &Value| deployed(strategy, pod.clone()).deleted_at();
+    assert_eq!(removed_at("RollingUpdate", &deleted), Some(35));
+    assert_eq!(removed_at("Recreate", &deleted), Some(310));
+
+    deleted["spec"] = json!({"tolerations": tolerating(Some(0))});
+    assert_eq!(removed_at("Recreate", &deleted), Some(35));
+}
+
+#[test]
 fn room_is_not_promised_twice() {
     let moved = |first: Value, more: &[Value]| {
         let objects = [
