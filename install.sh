@@ -4,13 +4,15 @@ set -eu
 
 usage() {
     cat <<'END'
-usage: install.sh [--prefix DIR] FILE|URL
+usage: install.sh [--prefix DIR] [--sha256 HEX] FILE|URL
        install.sh [--prefix DIR] --uninstall
 
 Installs the program, systemd units, man pages and shell completions from a Kontiki tarball.
-The tarball must match FILE.sha256 or URL.sha256. If there is none, it is installed with a warning.
+A download must match --sha256, or else URL.sha256, which has to come over HTTPS.
+A file must match --sha256, or else FILE.sha256 if that exists.
 
   --prefix DIR   where to install [default: /usr/local]
+  --sha256 HEX   the tarball's checksum
   --uninstall    remove what was installed, and all pods; data in /var/lib/kontiki stays
 END
 }
@@ -20,20 +22,36 @@ fail() {
     exit 1
 }
 
-# Prints the HTTP status, and fails unless the whole file has arrived.
+# Fails unless the whole file has arrived. The headers of all responses go to $scratch/headers.
 download() { # URL FILE
     if command -v curl >/dev/null; then
-        curl --fail --silent --show-error --location --retry 2 --write-out '%{http_code}' --output "$2" "$1"
-    else
-        wget --tries=3 --server-response --output-document="$2" "$1" 2>"$scratch/wget.log" && return
-        sed -n 's/^ *HTTP\/[0-9.]* \([0-9]*\).*/\1/p' "$scratch/wget.log" | tail -n 1
-        tail -n 2 "$scratch/wget.log" >&2
+        curl --fail --silent --show-error --location --proto-redir =http,https --retry 2 \
+            --dump-header "$scratch/headers" --output "$2" "$1"
+    elif ! wget --tries=3 --server-response --output-document="$2" "$1" 2>"$scratch/headers"; then
+        tail -n 2 "$scratch/headers" >&2
         return 1
+    fi
+}
+
+# Whoever can change the tarball on its way can change a checksum too. So each step has to be HTTPS,
+# or stay on this machine.
+download_checksum() { # URL FILE
+    authentic='^(https://|http://([^/?#@]*@)?(localhost|127(\.[0-9]+){3}|\[::1\])(:[0-9]+)?/)'
+    echo "$1" | grep -qE "$authentic" || fail "without --sha256, this needs $1 over HTTPS"
+    # An empty answer must not pass for a tarball that needs no checksum.
+    : >"$2"
+    download "$1" "$2" 2>"$scratch/errors" ||
+        fail "without --sha256, this needs $1: $(tail -n 2 "$scratch/errors" | sort -u)"
+
+    # A location without a scheme keeps that of its request.
+    if sed -n 's/^ *location:[[:space:]]*//Ip' "$scratch/headers" | grep -iE '^[a-z]+:' | grep -qviE "$authentic"; then
+        fail "without --sha256, this needs $1 over HTTPS, but it is redirected"
     fi
 }
 
 prefix=/usr/local
 uninstall=
+unset checksum
 source=
 while [ $# -gt 0 ]; do
     case $1 in
@@ -43,6 +61,12 @@ while [ $# -gt 0 ]; do
         shift
         ;;
     --prefix=*) prefix=${1#--prefix=} ;;
+    --sha256)
+        [ $# -gt 1 ] || fail "--sha256 needs a checksum"
+        checksum=$2
+        shift
+        ;;
+    --sha256=*) checksum=${1#--sha256=} ;;
     --uninstall) uninstall=yes ;;
     -h | --help)
         usage
@@ -90,29 +114,29 @@ scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 trap 'exit 1' HUP INT TERM
 
+listed=$source.sha256
+if [ -n "${checksum+given}" ]; then
+    listed=--sha256
+    echo "$checksum" >"$scratch/expected"
+fi
 case $source in
 http://* | https://*)
     command -v curl >/dev/null || command -v wget >/dev/null || fail "needs curl or wget to download $source"
+    [ -f "$scratch/expected" ] || download_checksum "$listed" "$scratch/expected"
     echo "Downloading $source"
-    download "$source" "$scratch/kontiki.tar.gz" >/dev/null || fail "cannot download $source"
-    if ! status=$(download "$source.sha256" "$scratch/expected" 2>"$scratch/errors"); then
-        # Only these say that there is no checksum. S3 answers 403 for a file that does not exist.
-        case $status in
-        403 | 404 | 410) rm -f "$scratch/expected" ;;
-        *) fail "cannot download the checksum $source.sha256: $(tail -n 2 "$scratch/errors" | sort -u)" ;;
-        esac
-    fi
+    download "$source" "$scratch/kontiki.tar.gz" || fail "cannot download $source"
     ;;
 *)
     [ -f "$source" ] || fail "$source not found"
     cp "$source" "$scratch/kontiki.tar.gz"
-    if [ -f "$source.sha256" ]; then cp "$source.sha256" "$scratch/expected"; fi
+    # `kontiki upgrade` passes a file that it has verified, without a checksum.
+    if [ ! -f "$scratch/expected" ] && [ -f "$listed" ]; then cp "$listed" "$scratch/expected"; fi
     ;;
 esac
 if [ -f "$scratch/expected" ]; then
     # Without NULs, UTF-16 reads like ASCII. The file may list all packages of a release.
     expected=$(tr -d '\000' <"$scratch/expected" | LC_ALL=C grep -aoiE '[0-9a-f]{64}' | tr A-F a-f)
-    [ -n "$expected" ] || fail "$source.sha256 holds no SHA-256 checksum"
+    [ -n "$expected" ] || fail "$listed holds no SHA-256 checksum"
     actual=$(sha256sum <"$scratch/kontiki.tar.gz" | cut -d ' ' -f 1)
     echo "$expected" | grep -qxF "$actual" || fail "checksum mismatch: $source is damaged or incomplete"
 else

@@ -49,12 +49,17 @@ impl Fixture {
 
     /// Runs the script with an empty prefix.
     fn install(&self, source: impl AsRef<Path>) -> Outcome {
+        self.install_with(&[], source)
+    }
+
+    fn install_with(&self, flags: &[&str], source: impl AsRef<Path>) -> Outcome {
         let prefix = self.scratch.0.join("prefix");
         let _ = fs::remove_dir_all(&prefix);
 
         let mut script = Command::new(workspace().join("install.sh"));
         script
-            .env("no_proxy", "127.0.0.1")
+            .env("no_proxy", "*")
+            .args(flags)
             .arg("--prefix")
             .arg(&prefix);
         let output = script.arg(source.as_ref()).output().unwrap();
@@ -72,6 +77,7 @@ impl Fixture {
     }
 
     /// Returns the tarball's URL on a server that answers `status` and `body` for its checksum.
+    /// The body of a redirect is also its location.
     fn serve(&self, status: u16, body: &str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/kontiki.tar.gz", listener.local_addr().unwrap());
@@ -89,8 +95,12 @@ impl Fixture {
                 };
 
                 let length = body.len();
+                let location = match status {
+                    302 => format!("Location: {}\r\n", String::from_utf8_lossy(body)),
+                    _ => String::new(),
+                };
                 let head = format!(
-                    "HTTP/1.1 {status} X\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
+                    "HTTP/1.1 {status} X\r\n{location}Content-Length: {length}\r\nConnection: close\r\n\r\n"
                 );
                 let _ = client.write_all(&[head.as_bytes(), body].concat());
             }
@@ -149,7 +159,7 @@ fn a_wrong_or_empty_checksum_stops_the_installation() {
 }
 
 #[test]
-fn a_tarball_without_a_checksum_is_installed_with_a_warning() {
+fn a_file_without_a_checksum_is_installed_with_a_warning() {
     let fixture = Fixture::new("missing");
     fs::remove_file(fixture.checksum_file()).unwrap();
 
@@ -160,24 +170,38 @@ fn a_tarball_without_a_checksum_is_installed_with_a_warning() {
 }
 
 #[test]
-fn a_download_is_never_left_unverified_in_silence() {
+fn a_download_is_installed_only_with_an_authentic_checksum() {
     if on_path("curl").or(on_path("wget")).is_none() {
         return eprintln!("skipped: neither curl nor wget is installed");
     }
     let fixture = Fixture::new("download");
+    let verified = fixture.serve(200, &fixture.checksum);
+    // It leads to the same server, but the script takes only the usual spellings for this machine.
+    let remote = verified.replace("127.0.0.1", "127.1");
+    let redirect = |url: &str| fixture.serve(302, &format!("{url}.sha256"));
+    let (right, wrong) = (&*fixture.checksum, &*"0".repeat(64));
 
-    for (status, body, installs, expected) in [
-        (200, &*fixture.checksum, true, ""),
-        (200, "<html>Log in</html>", false, "holds no SHA-256"),
-        (404, "", true, "not verified"),
-        (503, "", false, "cannot download the checksum"),
+    for (flags, url, refusal) in [
+        (&[][..], verified.clone(), ""),
+        (&[], redirect(&verified), ""),
+        (&[], fixture.serve(200, "<html>"), "holds no SHA-256"),
+        (&[], fixture.serve(200, ""), "holds no SHA-256"),
+        (&[], fixture.serve(403, ""), "without --sha256"),
+        (&[], fixture.serve(404, ""), "without --sha256"),
+        (&[], remote.clone(), "over HTTPS"),
+        (&[], remote.replace("//", "//localhost:1@"), "over HTTPS"),
+        (&[], redirect(&remote), "over HTTPS"),
+        (&["--sha256", right], remote.clone(), ""),
+        (&["--sha256", wrong], verified.clone(), "checksum mismatch"),
+        (&["--sha256="], verified.clone(), "holds no SHA-256"),
     ] {
-        let outcome = fixture.install(fixture.serve(status, body));
+        let outcome = fixture.install_with(flags, &url);
 
-        assert_eq!(outcome.is_installed, installs, "{status}: {outcome:?}");
-        assert!(
-            outcome.complaints.contains(expected),
-            "{status}: {outcome:?}"
+        assert_eq!(
+            outcome.is_installed,
+            refusal.is_empty(),
+            "{url}: {outcome:?}"
         );
+        assert!(outcome.complaints.contains(refusal), "{url}: {outcome:?}");
     }
 }
