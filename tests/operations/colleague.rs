@@ -9,6 +9,7 @@ use crate::support::images::busybox_image;
 use crate::support::machines::{KUBECONFIG, Machine, Network};
 use crate::support::{await_eq, text, wait_for};
 
+const LEVEL: &str = "pod-security.kubernetes.io/enforce";
 const DEPLOYMENT: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
@@ -22,6 +23,16 @@ spec:
       priorityClassName: usual
       containers: [{name: c, image: busybox, imagePullPolicy: Never, command: [sleep, "9999"]}]
 "#;
+const RESTRICTED_BY_DEFAULT: &str = "
+apiVersion: apiserver.config.k8s.io/v1
+kind: AdmissionConfiguration
+plugins:
+- name: PodSecurity
+  configuration:
+    apiVersion: pod-security.admission.config.k8s.io/v1
+    kind: PodSecurityConfiguration
+    defaults: {enforce: restricted}
+";
 
 #[test]
 fn one_command_opens_one_namespace_to_top_why_trace_and_plan() {
@@ -52,6 +63,7 @@ fn one_command_opens_one_namespace_to_top_why_trace_and_plan() {
     server.succeed(&line);
     let bindings = server.kubectl("-n shop get rolebindings -o name");
     assert_eq!(bindings.lines().count(), 1, "{bindings}");
+    assert_eq!(level_of(&server, "shop"), "baseline");
 
     the_own_namespace_is_open(&laptop, &own);
     the_rest_of_the_cluster_is_closed(&laptop, &foreign);
@@ -80,9 +92,6 @@ fn the_command_says_who_can_become_root_and_a_new_role_replaces_the_earlier_one(
             .then_some(())
     });
 
-    let told = issue("");
-    assert!(told.contains("ann can become root"), "{told}");
-
     let told = issue("--role view --group system:masters");
     assert!(told.contains("pods in every namespace"), "{told}");
 
@@ -91,6 +100,25 @@ fn the_command_says_who_can_become_root_and_a_new_role_replaces_the_earlier_one(
             format!("kubectl --kubeconfig {KUBECONFIG} -n shop run old --image x --privileged");
         server.run(&run).status.success().then_some(())
     });
+    wait_for("the server to name the pod", TIMEOUT, || {
+        let label = format!("label namespace shop {LEVEL}=baseline --dry-run=server 2>&1");
+        server.kubectl(&label).contains("old: ").then_some(())
+    });
+    for (namespace, reason) in [("shop", "old: privileged"), ("kube-system", "credentials")] {
+        let refused = server.run(&format!("kontiki kubeconfig --user ann -n {namespace}"));
+        assert!(
+            text(&refused.stderr).contains(reason) && refused.stdout.is_empty(),
+            "{refused:?}"
+        );
+        assert_eq!(level_of(&server, namespace), "");
+    }
+    let bindings = server.kubectl("-n shop get rolebindings -o name");
+    assert!(!bindings.contains("ann-edit"), "{bindings}");
+
+    issue("--pod-security privileged");
+    let told = issue("");
+    assert!(told.contains("ann can become root"), "{told}");
+
     let told = issue("--pod-security baseline");
     assert!(told.contains("warning: old: privileged"), "{told}");
     assert!(!told.contains("become root"), "{told}");
@@ -124,6 +152,32 @@ fn the_command_says_who_can_become_root_and_a_new_role_replaces_the_earlier_one(
     );
     await_eq(|| may("get secrets"), "false");
     await_eq(|| may("get pods"), "true");
+}
+
+#[test]
+fn the_command_does_not_lower_the_servers_default_level() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let server = Machine::boot(&mut network, dir.path(), "server");
+    let file = dir.path().join("admission.yaml");
+    std::fs::write(&file, RESTRICTED_BY_DEFAULT).unwrap();
+    server.create_cluster(&format!(
+        "--admission-control-config-file {}",
+        file.display()
+    ));
+    server.kubectl("create namespace shop");
+
+    let told = server.succeed("kontiki kubeconfig --user ann -n shop --out config 2>&1");
+
+    assert!(!told.contains("become root"), "{told}");
+    assert_eq!(level_of(&server, "shop"), "");
+}
+
+fn level_of(server: &Machine, namespace: &str) -> String {
+    let label = LEVEL.replace('.', r"\.");
+    server.kubectl(&format!(
+        "get namespace {namespace} -o 'jsonpath={{.metadata.labels.{label}}}'"
+    ))
 }
 
 /// Runs a Deployment in a new namespace, and returns the name of its pod.

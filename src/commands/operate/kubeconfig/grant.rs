@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 const RBAC: &str = "rbac.authorization.k8s.io";
 const BINDINGS: &str = "rbac.authorization.k8s.io/v1/rolebindings";
 const NAMESPACES: &str = "v1/namespaces";
+const SYSTEM_NAMESPACE: &str = "kube-system";
 const ENFORCE_LABEL: &str = "pod-security.kubernetes.io/enforce";
 /// The code and the agent with which the API begins a `Warning` header.
 const WARNING_PREFIX: &str = "299 - ";
@@ -49,7 +50,7 @@ pub struct Grant<'a> {
     pub namespace: &'a str,
     /// The name of a ClusterRole.
     pub role: &'a str,
-    /// The level to set for the namespace.
+    /// The level to set for the namespace. Otherwise, one that has none gets `baseline`.
     pub level: Option<Level>,
 }
 
@@ -64,9 +65,15 @@ impl Grant<'_> {
         // The level comes first, so that the user never has the role without it.
         let label = namespace.labels().get(ENFORCE_LABEL);
         let earlier = label.and_then(|label| Level::from_str(label, false).ok());
-        if let Some(level) = self.level {
-            self.set_level(client, level, earlier).await?;
-        }
+        let rules = role.rules.as_deref().unwrap_or_default();
+        let level = match self.level {
+            Some(level) => {
+                self.set_level(client, level, earlier).await?;
+                Some(level)
+            }
+            None if label.is_some() || only_reads(rules) => earlier,
+            None => Some(self.set_default_level(client).await?),
+        };
 
         let has_other_bindings = self.bind(client).await?;
         if !self.groups.is_empty() {
@@ -75,14 +82,13 @@ impl Grant<'_> {
 
         // The server may not have seen this command's changes yet, so it is asked only about the
         // rights from elsewhere.
-        let rules = role.rules.as_deref().unwrap_or_default();
         let has_more = has_other_bindings || !self.groups.is_empty();
         let reach = Reach {
             may_run_pods: may_write(rules, &WORKLOADS)
                 || (has_more && self.may_create_pods(client, Some(self.namespace)).await?),
             may_run_pods_anywhere: self.may_create_pods(client, None).await?,
             may_relabel: may_write(rules, &["namespaces"]),
-            level: self.level.or(earlier),
+            level,
         };
         if let Some(cause) = reach.way_to_root(self.namespace) {
             let user = self.user;
@@ -93,8 +99,69 @@ impl Grant<'_> {
         Ok(())
     }
 
+    /// Gives a namespace without a label the level `baseline`. Returns the level that it then has.
+    async fn set_default_level(&self, client: &Client) -> Result<Level> {
+        let namespace = self.namespace;
+        ensure!(
+            namespace != SYSTEM_NAMESPACE,
+            "{namespace} has the cluster's own credentials, and its add-ons may need privileges: \
+             choose its level with --pod-security"
+        );
+        // The label would replace the servers' stricter default.
+        if self.is_restricted(client).await? {
+            return Ok(Level::Restricted);
+        }
+
+        // The user could exec into such pods, and their controllers could not replace them.
+        let objections = self.label(client, Level::Baseline, "?dryRun=All").await?;
+        ensure!(
+            objections.is_empty(),
+            "the namespace {namespace} has no Pod Security level, and baseline does not fit it:\n  \
+             {}\nChoose one with --pod-security. With privileged, {} can become root on the \
+             cluster's machines",
+            objections.join("\n  "),
+            self.user
+        );
+        self.set_level(client, Level::Baseline, None).await?;
+        Ok(Level::Baseline)
+    }
+
+    /// The API does not show its defaults, except by refusing a pod that only `restricted` forbids.
+    async fn is_restricted(&self, client: &Client) -> Result<bool> {
+        let path = api::collection_path("v1/pods", self.namespace) + "?dryRun=All";
+        let pod = json!({
+            "metadata": {"generateName": "level-"},
+            "spec": {"containers": [{"name": "none", "image": "none"}]},
+        });
+
+        match api::post::<Value>(client, &path, &pod).await {
+            Ok(_) => Ok(false),
+            Err(failure) if failure.is_passing() => {
+                Err(failure).context("cannot find the Pod Security level")
+            }
+            Err(failure) => Ok(failure.message.contains("PodSecurity \"restricted")),
+        }
+    }
+
     async fn set_level(&self, client: &Client, level: Level, earlier: Option<Level>) -> Result<()> {
-        let request = http::Request::patch(api::object_path(NAMESPACES, "", self.namespace))
+        let warnings = self.label(client, level, "").await?;
+
+        let change = match earlier {
+            Some(earlier) if earlier != level => format!(" instead of {earlier}"),
+            Some(_) | None => String::new(),
+        };
+        let namespace = self.namespace;
+        eprintln!("The namespace {namespace} has the Pod Security level {level}{change}.");
+        for warning in warnings {
+            eprintln!("kontiki: warning: {warning}");
+        }
+        Ok(())
+    }
+
+    /// Returns the server's warnings, which name the pods that exceed the level already.
+    async fn label(&self, client: &Client, level: Level, query: &str) -> Result<Vec<String>> {
+        let path = api::object_path(NAMESPACES, "", self.namespace) + query;
+        let request = http::Request::patch(path)
             .header(http::header::CONTENT_TYPE, "application/merge-patch+json");
         let patch = json!({"metadata": {"labels": {ENFORCE_LABEL: level.to_string()}}});
         let request = request.body(patch.to_string().into_bytes().into())?;
@@ -106,20 +173,13 @@ impl Grant<'_> {
             "cannot set the Pod Security level: {status}"
         );
 
-        let change = match earlier {
-            Some(earlier) if earlier != level => format!(" instead of {earlier}"),
-            Some(_) | None => String::new(),
-        };
-        let namespace = self.namespace;
-        eprintln!("The namespace {namespace} has the Pod Security level {level}{change}.");
-
-        // The server names the pods that run already, and into which the user may exec.
-        for warning in response.headers().get_all(http::header::WARNING) {
+        let read = |warning: &http::HeaderValue| {
             let text = String::from_utf8_lossy(warning.as_bytes());
             let text = text.trim_start_matches(WARNING_PREFIX).trim_matches('"');
-            eprintln!("kontiki: warning: {}", escaped(&text.replace("\\\"", "\"")));
-        }
-        Ok(())
+            escaped(&text.replace("\\\"", "\"")).to_string()
+        };
+        let warnings = response.headers().get_all(http::header::WARNING);
+        Ok(warnings.iter().map(read).collect())
     }
 
     /// Creates the RoleBinding unless an equal one exists. It deletes the bindings of earlier runs
@@ -244,7 +304,7 @@ impl Reach {
                 "another binding or a group allows pods in every namespace".to_owned()
             }
             _ if !self.may_run_pods => return None,
-            _ if namespace == "kube-system" => {
+            _ if namespace == SYSTEM_NAMESPACE => {
                 "kube-system has the cluster's own credentials".to_owned()
             }
             _ if self.may_relabel => {
@@ -266,6 +326,12 @@ impl std::fmt::Display for Level {
         let value = self.to_possible_value().expect("no level is skipped");
         formatter.write_str(value.get_name())
     }
+}
+
+/// An aggregated role has no rules until a controller has filled it, and may then allow anything.
+fn only_reads(rules: &[PolicyRule]) -> bool {
+    let mut verbs = rules.iter().flat_map(|rule| &rule.verbs);
+    !rules.is_empty() && verbs.all(|verb| ["get", "list", "watch"].contains(&verb.as_str()))
 }
 
 fn may_write(rules: &[PolicyRule], resources: &[&str]) -> bool {

@@ -38,8 +38,9 @@ pub struct Arguments {
     /// earlier run.
     #[arg(long, value_name = "NAME", default_value = "edit", value_parser = name, requires = "namespace")]
     role: String,
-    /// Set the Pod Security level of --namespace. Without a level, a user who may create pods can
-    /// become root on the machines.
+    /// Set the Pod Security level of --namespace. Otherwise, a namespace without a level gets
+    /// baseline, unless the role only reads. With privileged, the user can become root on the
+    /// machines.
     #[arg(long, value_name = "LEVEL", requires = "namespace")]
     pod_security: Option<Level>,
     /// Lifetime of the credentials, such as 90m or 720h.
