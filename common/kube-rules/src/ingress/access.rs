@@ -117,7 +117,7 @@ impl Access {
         }
     }
 
-    fn authenticates(&self) -> bool {
+    pub(super) fn authenticates(&self) -> bool {
         self.basic.is_some() || self.external.is_some()
     }
 }

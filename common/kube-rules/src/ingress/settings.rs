@@ -9,8 +9,8 @@ use std::time::Duration;
 use http::uri::Authority;
 use http::{HeaderName, StatusCode};
 
-use super::annotations::{Parsed, Reader, boolean, one_of};
-use super::{Access, Cors, Ingress, Paths, Template, paths};
+use super::annotations::{NGINX, Parsed, Reader, boolean, one_of};
+use super::{Access, CLASS_ANNOTATION, Cors, Ingress, Paths, Template, annotation, paths};
 
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
@@ -74,10 +74,11 @@ pub struct AffinityCookie {
 impl Settings {
     pub fn of(ingress: &Ingress) -> Self {
         let mut reader = Reader::new(ingress);
+        let access = Access::read(&mut reader, ingress);
         let mut settings = Self {
-            access: Access::read(&mut reader, ingress),
             paths: Paths::read(&mut reader),
-            redirects: Redirects::read(&mut reader),
+            redirects: Redirects::read(&mut reader, ingress, &access),
+            access,
             upstream: Upstream::read(&mut reader),
             affinity: AffinityCookie::read(&mut reader),
             cors: Cors::read(&mut reader),
@@ -106,7 +107,7 @@ pub fn annotation_warnings(ingress: &Ingress) -> Vec<String> {
 }
 
 impl Redirects {
-    fn read(reader: &mut Reader<'_>) -> Self {
+    fn read(reader: &mut Reader<'_>, ingress: &Ingress, access: &Access) -> Self {
         let mut elsewhere = |name: &str, default: StatusCode| {
             let url = reader.option(name, Template::url)?;
             Some((
@@ -126,13 +127,33 @@ impl Redirects {
             Template::url(&format!("$scheme://$http_host{path}"))
         };
 
+        // Other Ingresses serve both schemes, as Kubernetes' conformance tests expect.
+        let prefers_https = reader
+            .option("ssl-redirect", boolean)
+            .unwrap_or_else(|| is_for_nginx(ingress));
+        // A certificate may cover hosts that its entry does not list, so the hosts do not count here.
+        let mut entries = ingress.spec.iter().flat_map(|it| it.tls.iter().flatten());
+        let guards_password = prefers_https && access.authenticates() && entries.next().is_some();
+
         Self {
-            prefers_https: reader.flag("ssl-redirect"),
-            forces_https: reader.flag("force-ssl-redirect"),
+            prefers_https,
+            forces_https: reader.flag("force-ssl-redirect") || guards_password,
             app_root: reader.option("app-root", app_root),
             elsewhere,
         }
     }
+}
+
+/// Whether the Ingress has a class or an annotation of ingress-nginx, so that its author counts on
+/// that controller's redirect to HTTPS. Authentication takes such an annotation.
+fn is_for_nginx(ingress: &Ingress) -> bool {
+    let spec = ingress.spec.as_ref();
+    let class = spec.and_then(|spec| spec.ingress_class_name.as_deref());
+    let class = annotation(&ingress.metadata, CLASS_ANNOTATION).or(class);
+
+    let mut annotations = ingress.metadata.annotations.iter().flatten();
+    class.is_some_and(|class| class.contains("nginx"))
+        || annotations.any(|(key, _)| key.starts_with(NGINX))
 }
 
 impl Upstream {

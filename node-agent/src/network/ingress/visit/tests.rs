@@ -6,8 +6,7 @@ use serde_json::json;
 
 use super::*;
 
-/// One path of `shop.org`, which has a certificate, and of `plain.org`. They lead to the Service
-/// `kubernetes`.
+/// One path of `shop.org` and of `plain.org`, without TLS. They lead to the Service `kubernetes`.
 pub(in crate::network::ingress) fn ingress(path: &str, annotations: &[(&str, &str)]) -> Ingress {
     let annotations = annotations
         .iter()
@@ -18,7 +17,6 @@ pub(in crate::network::ingress) fn ingress(path: &str, annotations: &[(&str, &st
         "metadata": {"namespace": "default", "annotations": BTreeMap::from_iter(annotations)},
         "spec": {
             "rules": [{"host": "shop.org", "http": http}, {"host": "plain.org", "http": http}],
-            "tls": [{"hosts": ["shop.org"]}],
         },
     }))
     .unwrap()
@@ -99,18 +97,54 @@ fn paths_are_rewritten() {
 }
 
 #[test]
-fn only_annotations_redirect() {
-    let (prefer, force) = ([("ssl-redirect", "true")], [("force-ssl-redirect", "true")]);
-    check("/", &[], "/a", "/a");
+fn a_host_with_a_certificate_redirects_if_its_ingress_is_for_nginx_or_authenticates() {
+    let password = [("auth-type", "basic"), ("auth-secret", "users")];
+    let declined = [password[0], password[1], ("ssl-redirect", "false")];
+    let mistyped = [password[0], password[1], ("ssl-redirect", "no")];
+    let service = [("auth-url", "https://login.org/")];
+
+    for (class, annotations, url, redirects) in [
+        ("kontiki", &[][..], "http://shop.org/", false),
+        ("nginx", &[], "http://shop.org/", true),
+        ("nginx", &[], "https://shop.org/", false),
+        ("nginx", &[], "http://plain.org/", false),
+        (
+            "kontiki",
+            &[("enable-cors", "true")],
+            "http://shop.org/",
+            true,
+        ),
+        ("kontiki", &password, "http://shop.org/", true),
+        ("kontiki", &password, "http://plain.org/", true),
+        ("kontiki", &service, "http://shop.org/", true),
+        ("kontiki", &mistyped, "http://shop.org/", true),
+        ("nginx", &declined, "http://shop.org/", false),
+    ] {
+        let mut ingress = ingress("/", annotations);
+        let spec = ingress.spec.as_mut().unwrap();
+        spec.ingress_class_name = Some(class.to_owned());
+        spec.tls = serde_json::from_value(json!([{"hosts": ["shop.org"]}])).unwrap();
+
+        let answer = visit(&ingress, url).direct(&HeaderMap::new());
+        let is_redirect = matches!(answer, Err(Reply::Empty(StatusCode::PERMANENT_REDIRECT, _)));
+        assert_eq!(
+            is_redirect, redirects,
+            "{url} of {class} with {annotations:?}"
+        );
+    }
+}
+
+#[test]
+fn annotations_redirect() {
+    let force = [("force-ssl-redirect", "true")];
+    check("/", &[("ssl-redirect", "true")], "/a", "/a");
     check(
         "/",
-        &prefer,
+        &force,
         "http://Shop.org:80/a/?b",
         "308 https://shop.org/a/?b",
     );
-    check("/", &prefer, "https://shop.org/a", "/a");
-    check("/", &prefer, "http://plain.org/a", "/a");
-    check("/", &force, "http://plain.org/a", "308 https://plain.org/a");
+    check("/", &force, "https://shop.org/a", "/a");
     check(
         "/.well-known/acme-challenge/a",
         &force,
