@@ -8,6 +8,8 @@ pub const ENDS_PODS: &str = "kontiki/ends-exclusive-pods";
 pub const RENEW_SECONDS: &str = "kontiki/renew-seconds";
 /// On a pod: it has asked for fencing too late, when its node may already have started it without.
 pub const UNFENCED: &str = "kontiki/unfenced";
+/// On claims and volumes that a controller has bound, not a user.
+pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// On a local PersistentVolume: a pod has run with it, so a missing directory means lost data.
 pub const VOLUME_USED: &str = "kontiki/used";
 /// On a local PersistentVolume, which gets it from its StorageClass: if `true`, the capacity is a

@@ -2,12 +2,13 @@
 //! provisioner: whose data a directory holds, and how a volume moves to another node.
 //!
 //! [`copy`] has what a node's disk says, [`survey`] judges it against the API, and [`changes`] says
-//! what the node does about a request.
+//! what the node does about a request. [`new_volume`] builds the PersistentVolume.
 
 mod changes;
 mod copy;
 #[cfg(test)]
 mod model;
+mod new_volume;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ pub use self::copy::{
     ClaimRequest, DELETED_VOLUME_KEPT, Form, Record, VolumeCopy, is_named_after, new_copy_name,
     stem,
 };
+pub use self::new_volume::{DELETION_FINALIZER, NewVolume};
 pub use self::survey::{Conflict, FormerAge, FormerCopy, Reference, Survey, Verdict};
 use crate::affinity;
 use crate::annotations::VOLUME_USED;
@@ -34,6 +36,8 @@ pub const KEEP_DELETED: &str = "kontiki/keep-deleted";
 /// This annotation holds the uid of the deleted claim, on a PersistentVolume that an undo has
 /// brought back. It stays until the volume is bound.
 pub const RESTORES: &str = "kontiki/restores";
+/// This annotation accompanies [`RESTORES`] if the deleted volume had the reclaim policy `Retain`.
+pub const STAYS_RETAINED: &str = "kontiki/stays-retained";
 /// This annotation of a PersistentVolume holds a [`Move`]. No pod starts with the volume meanwhile.
 pub const MOVE: &str = "kontiki/move";
 /// This annotation holds the time at which the controller ends the move. The mover asks for more

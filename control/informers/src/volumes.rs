@@ -9,7 +9,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-pub use kontiki_rules::annotations::VOLUME_DIRECTORY;
+pub use kontiki_rules::annotations::{BOUND_BY_CONTROLLER, VOLUME_DIRECTORY};
 use kontiki_rules::keywords::{BindingMode, ClaimPhase, Keyword, VolumeMode, VolumePhase};
 use kontiki_rules::{affinity, quantity};
 use kontiki_schema::selector::LabelSelector;
@@ -24,8 +24,6 @@ use crate::{object, pods};
 
 /// Present on a claim once it is bound, also in `spec`.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// Present on claims and volumes that a controller has bound, not a user.
-pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// The node that the scheduler has selected for a volume.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// The provisioner of a volume.

@@ -18,6 +18,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::keywords::{Keyword, PodPhase};
+use kontiki_rules::local_volumes::Reference;
 use kontiki_rules::volumes::VOLUME_FULL;
 use kube::api::PostParams;
 use kube::{Api, Client, Resource as _, ResourceExt as _};
@@ -32,6 +33,7 @@ use crate::pod::driver::context::Context;
 use crate::pod::driver::volumes::locate;
 use crate::spec::{quantity, spec_of};
 use crate::volume::claim::{self, ClaimError};
+use crate::volume::local::LocalVolumes;
 use crate::volume::plan::VolumeLocation;
 use crate::volume::{expansion, quota};
 
@@ -154,6 +156,8 @@ impl Watched {
             return Ok(false);
         }
 
+        self.note_request(&volume).await?;
+
         let path = self.path.clone();
         let limit_bytes = quota::limit_bytes(&volume);
         let (used_bytes, is_limited) =
@@ -181,6 +185,17 @@ impl Watched {
             recorder.record_object(claim.object_ref(&()), note);
         }
         Ok(finding.is_some())
+    }
+
+    /// The size and the reclaim policy may have changed since the pod has started. The node needs
+    /// them when the API is away, or has forgotten the volume.
+    async fn note_request(&self, volume: &PersistentVolume) -> Result<(), CheckError> {
+        let (Some(dir), Some(volume)) = (self.path.parent(), Reference::of(volume, true)) else {
+            return Ok(());
+        };
+        let volumes = LocalVolumes { dir: dir.into() };
+        let note = move || volumes.note_owner(volume.directory(), None, volume.request.as_ref());
+        Ok(spawn_blocking(note).await?)
     }
 
     async fn walk(&mut self, pause: u32) -> Result<u64, CheckError> {

@@ -28,12 +28,18 @@ pub struct VolumeCopy {
 
 /// What a claim has asked for. A claim that is created again needs the same, because its manifest
 /// can neither shrink it nor change its class.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClaimRequest {
     pub size: String,
     pub access_modes: Vec<String>,
     pub class: String,
+    /// Whether the volume has the reclaim policy `Retain`, which its class need not have.
+    #[serde(default)]
+    pub is_retained: bool,
+    /// Likewise for the annotation that enforces its size.
+    #[serde(default)]
+    pub is_size_enforced: bool,
 }
 
 /// The suffix of a directory's name. A change is one rename, which needs no free space.

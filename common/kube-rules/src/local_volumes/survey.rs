@@ -14,7 +14,7 @@ use super::{
     ClaimRequest, Form, Move, Record, VolumeCopy, annotation, claim_of, directory_of, host_of,
     is_named_after,
 };
-use crate::annotations::VOLUME_USED;
+use crate::annotations::{ENFORCE_SIZE, VOLUME_USED};
 use crate::keywords::{Keyword, ReclaimPolicy};
 
 /// JSON. Other releases read it, so new fields need defaults.
@@ -120,6 +120,8 @@ impl Reference {
                 size: size.0.clone(),
                 access_modes: spec.access_modes.clone().unwrap_or_default(),
                 class: spec.storage_class_name.clone().unwrap_or_default(),
+                is_retained: ReclaimPolicy::Retain.is(policy),
+                is_size_enforced: annotation(&volume.metadata, ENFORCE_SIZE) == Some("true"),
             }),
             path: path.trim_end_matches('/').to_owned(),
             host: host_of(volume).map(str::to_owned),

@@ -6,8 +6,9 @@ use kontiki_informers::action::Action;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
 use kontiki_informers::{object, volumes};
+use kontiki_rules::keywords::{Keyword, ReclaimPolicy};
 use kontiki_rules::local_volumes::{
-    self, MOVE, MOVE_EXPIRES, Move, RESTORES, forbids_keeping, left_copies,
+    self, MOVE, MOVE_EXPIRES, Move, RESTORES, STAYS_RETAINED, forbids_keeping, left_copies,
 };
 use serde_json::{Value, json};
 
@@ -64,9 +65,13 @@ fn may_keep(cluster: &Cluster, volume: &PersistentVolume) -> bool {
 /// the volume before its claim, so only `Retain` has kept the volume until now.
 pub(super) fn finish_restoration(volume: &PersistentVolume) -> Option<Step> {
     volume.annotation(RESTORES)?;
+    let policy = match volume.annotation(STAYS_RETAINED) {
+        Some(_) => ReclaimPolicy::Retain,
+        None => ReclaimPolicy::Delete,
+    };
     let change = json!({
-        "metadata": {"annotations": {RESTORES: null}},
-        "spec": {"persistentVolumeReclaimPolicy": "Delete"},
+        "metadata": {"annotations": {RESTORES: null, STAYS_RETAINED: null}},
+        "spec": {"persistentVolumeReclaimPolicy": policy.name()},
     });
     Some(object::patch(&VOLUME, volume, None, change).into())
 }

@@ -5,18 +5,15 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_informers::action::Action;
 use kontiki_informers::object::Object;
-use kontiki_informers::resource::{Key, Resource};
+use kontiki_informers::resource::Key;
 use kontiki_informers::{object, volumes};
-use kontiki_rules::annotations::ENFORCE_SIZE;
-use kontiki_rules::local_volumes::{HOSTNAME, KEEP_DELETED, forbids_keeping};
-use kontiki_schema::typed::core_v1;
+use kontiki_rules::local_volumes::NewVolume;
 use serde_json::{Value, json};
 
-use super::volume::{DELETION_FINALIZER, ReclaimPolicy};
 use super::{CLAIM, COMPONENT, VOLUME, claim_event, claim_warning};
 use crate::cluster::Cluster;
 use crate::plan::{EventText, OutcomeEvents, Plan, Step};
@@ -118,12 +115,23 @@ fn local(
         return Ok(plan);
     };
 
-    let directory = node.annotation(volumes::VOLUME_DIRECTORY);
-    let directory = directory.ok_or_else(|| LocalError::NoDirectory(selected.to_owned()))?;
+    // Named after the claim, so that a retry cannot make a second volume.
+    let name = format!("pvc-{}", claim.uid());
+    let volume = NewVolume {
+        name: &name,
+        claim,
+        class: Some(class),
+        node,
+        directory: &name,
+        is_used: false,
+        former: None,
+    };
+    let volume = volume.build();
+    let volume = volume.ok_or_else(|| LocalError::NoDirectory(selected.to_owned()))?;
 
     let mut plan = Plan::nothing();
     plan.then(
-        [create(claim, class, node, directory)]
+        [create(claim, volume)]
             .into_iter()
             .chain(note(claim, volumes::LOCAL_PROVISIONER)),
     );
@@ -140,68 +148,7 @@ fn local(
     Ok(plan)
 }
 
-/// Creates the volume, reserved for the claim.
-fn create(
-    claim: &PersistentVolumeClaim,
-    class: &StorageClass,
-    node: &Node,
-    directory: &str,
-) -> Step {
-    let spec = claim.spec.clone().unwrap_or_default();
-    // Named after the claim, so that a retry cannot make a second volume.
-    let name = format!("pvc-{}", claim.uid());
-    let policy = class.reclaim_policy.as_deref().unwrap_or("Delete");
-    let finalizers: &[&str] = if ReclaimPolicy::parse(policy) == ReclaimPolicy::Delete {
-        &[DELETION_FINALIZER]
-    } else {
-        &[]
-    };
-    let host = node.label(HOSTNAME).unwrap_or(node.name());
-    let on_node =
-        json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [host]}]});
-
-    let mut object = json!({
-        "apiVersion": "v1",
-        "kind": "PersistentVolume",
-        "metadata": {
-            "name": name,
-            "annotations": {
-                volumes::PROVISIONED_BY: volumes::LOCAL_PROVISIONER,
-                volumes::BOUND_BY_CONTROLLER: "yes",
-            },
-            "finalizers": finalizers,
-        },
-        "spec": {
-            "accessModes": spec.access_modes,
-            "capacity": {"storage": spec.resources.and_then(|resources| resources.requests?.remove("storage"))},
-            "claimRef": volumes::claim_reference(claim),
-            "local": {"path": format!("{directory}/{name}")},
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
-            "persistentVolumeReclaimPolicy": policy,
-            "storageClassName": class.name(),
-            "volumeAttributesClassName": spec.volume_attributes_class_name,
-            "volumeMode": "Filesystem",
-        },
-    });
-
-    let mut edited = core_v1::PersistentVolume::edit(&mut object);
-    if let Some(choice) = class.annotation(ENFORCE_SIZE) {
-        edited
-            .metadata()
-            .annotations()
-            .entry(ENFORCE_SIZE)
-            .set(choice);
-    }
-    // The class may be deleted first, and an ephemeral volume is meant to end with its pod.
-    let is_ephemeral = claim.controlled_by(&Resource::POD).is_some();
-    if forbids_keeping(&class.metadata) || is_ephemeral {
-        edited
-            .metadata()
-            .annotations()
-            .entry(KEEP_DELETED)
-            .set("false");
-    }
-
+fn create(claim: &PersistentVolumeClaim, object: Value) -> Step {
     let failure = format!(
         "Error creating provisioned PV object for claim {}: ",
         claim.key()

@@ -1,5 +1,7 @@
 use kontiki_informers::action::{Action, Failure};
-use kontiki_rules::local_volumes::{KEEP_DELETED, MOVE, MOVE_EXPIRES};
+use kontiki_rules::local_volumes::{
+    DELETION_FINALIZER, KEEP_DELETED, MOVE, MOVE_EXPIRES, RESTORES, STAYS_RETAINED,
+};
 use serde_json::{Value, json};
 
 use super::*;
@@ -388,7 +390,7 @@ fn a_failed_deletion_is_reported_and_retried() {
     );
     released["metadata"]["annotations"] =
         json!({volumes::PROVISIONED_BY: volumes::LOCAL_PROVISIONER});
-    released["metadata"]["finalizers"] = json!([volume::DELETION_FINALIZER]);
+    released["metadata"]["finalizers"] = json!([DELETION_FINALIZER]);
     released["status"]["phase"] = "Released".into();
     let mut simulation = Simulation::new([node("n1"), released]);
     let failure = Failure::NoResponse("node n1 did not answer".into());
@@ -554,4 +556,35 @@ fn a_claim_of_a_half_expanded_volume_shows_the_old_capacity() {
 
     let claim = simulation.get(&CLAIM, &data()).unwrap();
     assert_eq!(claim["status"]["capacity"]["storage"], "2Gi");
+}
+
+#[test]
+fn a_volume_that_an_undo_has_brought_back_gets_its_former_policy() {
+    for (annotations, expected) in [
+        (json!({RESTORES: "uid"}), "Delete"),
+        (json!({RESTORES: "uid", STAYS_RETAINED: "true"}), "Retain"),
+    ] {
+        let spec = json!({
+            "claimRef": {"namespace": "a", "name": "data", "uid": "uid-data"},
+            "persistentVolumeReclaimPolicy": "Retain",
+        });
+        let mut restored = volume("disk", "1Gi", &spec);
+        restored["metadata"]["annotations"] = annotations;
+        let mut simulation = Simulation::new([restored, claim("data", &json!({}))]);
+
+        settle(&mut simulation);
+
+        let volume = simulation
+            .cluster
+            .volumes
+            .get(&Key::cluster("disk"))
+            .unwrap();
+        let policy = &volume
+            .spec
+            .as_ref()
+            .unwrap()
+            .persistent_volume_reclaim_policy;
+        assert_eq!(volume.annotation(RESTORES), None);
+        assert_eq!(policy.as_deref(), Some(expected));
+    }
 }

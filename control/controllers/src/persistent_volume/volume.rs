@@ -9,7 +9,7 @@ use kontiki_informers::volumes::volume_phase;
 use kontiki_informers::{object, volumes};
 use kontiki_rules::annotations::VOLUME_USED;
 use kontiki_rules::keywords::VolumePhase;
-use kontiki_rules::local_volumes::node_of;
+use kontiki_rules::local_volumes::{DELETION_FINALIZER, node_of};
 use kontiki_rules::volumes::has_run;
 use serde_json::{Value, json};
 
@@ -17,12 +17,9 @@ use super::{CLAIM, VOLUME, claim_event, claim_warning, local, volume_event};
 use crate::cluster::Cluster;
 use crate::plan::{Attempt, EventText, OutcomeEvents, Plan, Step};
 
-/// Keeps a volume until its data is deleted.
-pub(crate) const DELETION_FINALIZER: &str = "kubernetes.io/pv-controller";
-
 /// What happens to a volume when its claim is gone.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum ReclaimPolicy {
+enum ReclaimPolicy {
     Retain,
     Delete,
     Recycle,
@@ -30,7 +27,7 @@ pub(super) enum ReclaimPolicy {
 
 impl ReclaimPolicy {
     /// An unknown policy keeps the data.
-    pub(super) fn parse(text: &str) -> Self {
+    fn parse(text: &str) -> Self {
         match text {
             "Delete" => Self::Delete,
             "Recycle" => Self::Recycle,

@@ -7,11 +7,11 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_admin::api::{self, Failure, list};
-use kontiki_rules::annotations::{VOLUME_DIRECTORY, VOLUME_USED};
 use kontiki_rules::local_volumes::{
-    ClaimRequest, Form, FormerAge, HOSTNAME, PROVISIONED_BY, PROVISIONER, Record, Verdict,
-    VolumeCopy, claim_of, host_of, new_copy_name, stem,
+    ClaimRequest, Form, FormerAge, NewVolume, Record, Verdict, VolumeCopy, claim_of, host_of,
+    new_copy_name, stem,
 };
 use kube::{Client, ResourceExt as _};
 use serde::de::DeserializeOwned;
@@ -24,6 +24,7 @@ use super::{leftovers, say};
 use crate::commands::inspect::status::volumes::holdings::{Found, Holdings, copy_path};
 
 const CLAIMS: &str = "v1/persistentvolumeclaims";
+const CLASSES: &str = "storage.k8s.io/v1/storageclasses";
 const DEFAULT_CLASS: &str = "local-path";
 const GIB: u64 = 1 << 30;
 
@@ -300,12 +301,8 @@ impl<'a> Restoration<'a> {
         };
 
         let directory = new_copy_name(&self.volume_name, rand::random());
-        create(
-            "v1/persistentvolumes",
-            "",
-            self.new_volume(&claim, &directory)?,
-        )
-        .await?;
+        let volume = self.new_volume(client, &claim, &directory).await?;
+        create("v1/persistentvolumes", "", volume).await?;
         let path = api::with_query(&self.chosen.path("/adopt"), &[("name", &directory)]);
         api::post::<Value>(client, &path, &()).await?;
         Ok(directory)
@@ -322,6 +319,7 @@ impl<'a> Restoration<'a> {
             size: format!("{}Gi", bytes / GIB + 1),
             access_modes: vec!["ReadWriteOnce".to_owned()],
             class: DEFAULT_CLASS.to_owned(),
+            ..ClaimRequest::default()
         })
     }
 
@@ -337,41 +335,33 @@ impl<'a> Restoration<'a> {
         })
     }
 
-    fn new_volume(&self, claim: &PersistentVolumeClaim, directory: &str) -> Result<Value> {
-        let node = self.chosen.node;
-        let object = self.holdings.nodes.iter().find(|it| it.name_any() == node);
-        let (parent, host) = object
-            .and_then(|it| {
-                it.annotations()
-                    .get(VOLUME_DIRECTORY)
-                    .zip(it.labels().get(HOSTNAME))
-            })
-            .with_context(|| format!("node {node} has no label {HOSTNAME}"))?;
+    async fn new_volume(
+        &self,
+        client: &Client,
+        claim: &PersistentVolumeClaim,
+        directory: &str,
+    ) -> Result<Value> {
+        let classes: Vec<StorageClass> = list(client, CLASSES, "").await?;
+        let wanted = claim.spec.as_ref();
+        let wanted = wanted.and_then(|spec| spec.storage_class_name.as_ref());
+        let class = classes
+            .iter()
+            .find(|it| it.metadata.name.as_ref() == wanted);
 
-        let spec = claim.spec.clone().unwrap_or_default();
-        let size = spec.resources.and_then(|it| it.requests?.remove("storage"));
-        let on_host = json!({"key": HOSTNAME, "operator": "In", "values": [host]});
-        Ok(json!({
-            "metadata": {
-                "name": self.volume_name,
-                "annotations": {PROVISIONED_BY: PROVISIONER, VOLUME_USED: "true"},
-            },
-            "spec": {
-                "accessModes": spec.access_modes,
-                "capacity": {"storage": size},
-                "claimRef": {
-                    "apiVersion": "v1",
-                    "kind": "PersistentVolumeClaim",
-                    "namespace": self.namespace,
-                    "name": self.claim_name,
-                    "uid": claim.uid(),
-                },
-                "local": {"path": format!("{parent}/{directory}")},
-                "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_host]}]}},
-                "persistentVolumeReclaimPolicy": "Delete",
-                "storageClassName": spec.storage_class_name,
-            },
-        }))
+        let name = self.chosen.node;
+        let node = self.holdings.nodes.iter().find(|it| it.name_any() == name);
+        let volume = NewVolume {
+            name: &self.volume_name,
+            claim,
+            class,
+            node: node.expect("invariant: only listed nodes are asked for their copies"),
+            directory,
+            is_used: true,
+            former: self.chosen.copy.request.as_ref(),
+        };
+        volume
+            .build()
+            .with_context(|| format!("node {name} has no directory for volumes"))
     }
 }
 

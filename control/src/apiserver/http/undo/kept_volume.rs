@@ -12,7 +12,7 @@ use kontiki_auth::authentication::user::APISERVER;
 use kontiki_kinds::catalog::User;
 use kontiki_rules::annotations::VOLUME_USED;
 use kontiki_rules::keywords::{Keyword, ReclaimPolicy};
-use kontiki_rules::local_volumes::{MOVE, MOVE_EXPIRES, RESTORES, directory_of};
+use kontiki_rules::local_volumes::{MOVE, MOVE_EXPIRES, RESTORES, STAYS_RETAINED, directory_of};
 use kontiki_schema::status::ApiError;
 use kube::ResourceExt as _;
 use serde_json::json;
@@ -175,7 +175,14 @@ fn holder(volume: &PersistentVolume) -> &str {
 /// The deleted volume as it is created again, for a claim that does not exist yet.
 fn reserved_anew(mut volume: PersistentVolume) -> PersistentVolume {
     let former_uid = holder(&volume).to_owned();
+    let spec = volume.spec.get_or_insert_default();
+    let was_retained = ReclaimPolicy::Retain.is(&spec.persistent_volume_reclaim_policy);
+
     let annotations = volume.annotations_mut();
+    // `Retain` says nothing on a volume that an undo has left unbound.
+    if was_retained && !annotations.contains_key(RESTORES) {
+        annotations.insert(STAYS_RETAINED.to_owned(), "true".to_owned());
+    }
     annotations.retain(|name, _| name != MOVE && name != MOVE_EXPIRES);
     annotations.insert(RESTORES.to_owned(), former_uid);
     annotations.insert(VOLUME_USED.to_owned(), "true".to_owned());
