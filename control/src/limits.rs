@@ -109,6 +109,11 @@ pub const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// refused.
 pub(crate) const VOLUME_DELETION_WAIT: Duration = Duration::from_secs(5);
 pub(crate) const VOLUME_DELETION_POLL: Duration = Duration::from_millis(100);
+/// How long a node gets to confirm its local volumes. Without that, other nodes keep their copies.
+/// It is less than the time for which those wait for the server.
+pub(crate) const VOLUME_CONFIRMATION_WAIT: Duration = Duration::from_secs(2);
+/// The size of a node's list of its local volumes. A larger one confirms none.
+pub(crate) const VOLUME_LISTING_BYTES_MAX: usize = 4 << 20;
 /// Size of the web pages in which a proxy rewrites links. Larger ones are passed on as they are, or
 /// fail if their size is not known in advance.
 pub const PROXIED_PAGE_SIZE_MAX: usize = 8 << 20;

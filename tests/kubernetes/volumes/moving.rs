@@ -1,7 +1,7 @@
 //! `kontiki volume move`, and who may use it. The drill tests interrupted moves.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::super::history::{run, words};
@@ -101,6 +101,8 @@ fn an_administrator_moves_a_volume_and_a_failure_leaves_it_in_use() {
     );
     assert!(!run(admin, &line).unwrap().contains("Stopping"));
 
+    the_old_copy_is_the_last_while_the_new_one_is_missing(&dev, &directory());
+
     // The undo finds the volume at its new place.
     kubectl.run(&words("delete deployment/db pvc/db"));
     run(admin, "undo pvc/db --yes").unwrap();
@@ -118,6 +120,21 @@ fn an_administrator_moves_a_volume_and_a_failure_leaves_it_in_use() {
         list.contains("Found no local volumes").then_some(())
     });
     dev.stop();
+}
+
+fn the_old_copy_is_the_last_while_the_new_one_is_missing(dev: &Dev, new: &Path) {
+    let await_state = |state: &str| {
+        wait_for(state, TIMEOUT, || {
+            let list = run(dev.kubeconfig(), "volume list").unwrap();
+            list.contains(state).then_some(())
+        });
+    };
+    let hidden = new.with_file_name("hidden");
+
+    std::fs::rename(new, &hidden).unwrap();
+    await_state("may be the last copy");
+    std::fs::rename(&hidden, new).unwrap();
+    await_state("after move");
 }
 
 /// CSI sidecars have this right.

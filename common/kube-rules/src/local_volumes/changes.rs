@@ -64,7 +64,7 @@ impl Survey {
             // A move that is under way still needs the record of its export.
             (Verdict::InUse, Some(volume)) if volume.moving_to.is_none() => self.take_up(copy),
             (Verdict::Kept, _) if copy.form == Form::Plain => vec![rename(copy, Form::Kept(now))],
-            (Verdict::Kept, _) if copy.kept_until() <= Some(now) && !self.is_last_resort(copy) => {
+            _ if copy.kept_until() <= Some(now) && self.is_expendable(copy) => {
                 vec![Change::Remove(copy.clone())]
             }
             _ => Vec::new(),
@@ -246,11 +246,12 @@ impl Survey {
     }
 
     /// The kept copy that goes first when the disk is short: the oldest of the namespace whose kept
-    /// copies weigh most. So no tenant pushes out the little that another has.
+    /// copies weigh most. So no tenant pushes out the little that another has. A copy without
+    /// weight stays.
     pub fn expendable(&self, weight: impl Fn(&VolumeCopy) -> u64) -> Option<&VolumeCopy> {
         let mut by_namespace: BTreeMap<&str, Vec<&VolumeCopy>> = BTreeMap::new();
         for copy in &self.copies {
-            if copy.kept_until().is_some() && self.judge(copy) == Verdict::Kept {
+            if self.is_expendable(copy) && weight(copy) > 0 {
                 let claim = copy.claim.as_deref().and_then(|it| it.split_once('/'));
                 let (namespace, _) = claim.unwrap_or_default();
                 by_namespace.entry(namespace).or_default().push(copy);

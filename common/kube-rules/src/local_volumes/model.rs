@@ -3,7 +3,8 @@
 //! The nodes decide by the real [`Survey`], and keep their directories in memory ([`node`]). The
 //! API, the controller and the commands are played ([`steps`]). Any step may be killed between two
 //! of its effects, and a backup may fall there. After each step, the last write of every claim must
-//! be in use or reported, unless its owner has given it up.
+//! be in use or reported, unless its owner has given it up. And no node deletes a copy of a volume
+//! whose own directory is out of reach.
 //!
 //! `cargo xtask suite simulate-volumes` sets `KONTIKI_SIMULATE` for longer runs.
 
@@ -98,11 +99,19 @@ impl World {
             is_managed: true,
             is_used: volume.is_used,
             is_being_deleted: volume.is_being_deleted,
+            is_unconfirmed: volume.node != at && !self.is_confirmed(volume),
             moving_to: volume.hold.clone(),
             ..Reference::default()
         };
         let references = self.api.volumes.iter().map(reference).collect();
         self.nodes[at].survey(references, self.epoch)
+    }
+
+    /// Whether the volume's node lists its directory when an API server asks.
+    fn is_confirmed(&self, volume: &Volume) -> bool {
+        let node = &self.nodes[volume.node];
+        let path = node::path(node.data_dir, &volume.directory);
+        !node.lacks_disk && node.at_path(&path).is_some()
     }
 
     fn violate(&mut self, violation: String) {

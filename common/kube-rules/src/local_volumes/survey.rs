@@ -50,8 +50,10 @@ pub struct Reference {
     pub is_used: bool,
     /// Whether its claim is gone, and the controller is deleting it.
     pub is_being_deleted: bool,
-    /// Whether the volume's node is gone, or not ready.
-    pub is_node_down: bool,
+    /// Whether the volume is on another node, which has not just said that it has the directory.
+    /// Older agents know the field by its former name, and keep their copy too.
+    #[serde(rename = "isNodeDown")]
+    pub is_unconfirmed: bool,
     pub moving_to: Option<Move>,
 }
 
@@ -131,7 +133,7 @@ impl Reference {
             is_being_deleted: provisioned.is_some()
                 && ReclaimPolicy::Delete.is(policy)
                 && matches!(phase, Some("Released" | "Failed")),
-            is_node_down: false,
+            is_unconfirmed: !is_here,
             moving_to: Move::of(volume),
         })
     }
@@ -232,10 +234,27 @@ impl Survey {
         self.holder(&copy.name).or_else(related)
     }
 
-    /// Whether a kept copy may be all that is left of its volume. It does not expire meanwhile.
+    /// Whether the node may delete the copy unasked, when its day is over or for room.
+    pub fn is_expendable(&self, copy: &VolumeCopy) -> bool {
+        copy.kept_until().is_some()
+            && self.judge(copy) == Verdict::Kept
+            && !self.is_last_resort(copy)
+    }
+
+    /// Whether a kept copy may be all that is left of a volume that nobody has deleted.
     pub fn is_last_resort(&self, copy: &VolumeCopy) -> bool {
-        self.volume_of(copy)
-            .is_some_and(|volume| volume.is_node_down)
+        match (self.volume_of(copy), &copy.record) {
+            (Some(volume), _) if volume.is_here => !self.has_directory(volume.directory()),
+            (Some(volume), _) => volume.is_unconfirmed,
+            // A restore may have made the API forget the volume, and then no node is asked for it.
+            (None, Some(Record::Exported { epoch, .. })) => *epoch != self.epoch,
+            (None, _) => false,
+        }
+    }
+
+    fn has_directory(&self, name: &str) -> bool {
+        self.copies.iter().any(|copy| copy.file_name() == name)
+            || self.former_age(name) == Some(FormerAge::Current)
     }
 
     /// The volumes of this node that have had data, and have no directory.

@@ -109,15 +109,29 @@ fn a_copy_is_judged_by_its_record_and_its_volume() {
 }
 
 #[test]
-fn the_copy_that_a_move_has_left_stays_while_the_new_node_is_down() {
-    let elsewhere = Reference {
-        is_node_down: true,
+fn a_last_copy_is_deleted_neither_by_the_timer_nor_for_room() {
+    let unconfirmed = Reference {
+        is_unconfirmed: true,
         ..volume(MOVED, false)
     };
 
-    let survey = survey(&[copy("pvc-a.kept-1", exported(EPOCH))], &[elsewhere]);
+    for (epoch, beside, volume, is_last) in [
+        (EPOCH, None, Some(volume(MOVED, false)), false),
+        (EPOCH, None, Some(unconfirmed), true),
+        // The volume has come back to this node.
+        (EPOCH, Some(MOVED), Some(volume(MOVED, true)), false),
+        (EPOCH, None, Some(volume(MOVED, true)), true),
+        // The volume was deleted, or a restore has forgotten it.
+        (EPOCH, None, None, false),
+        (EPOCH - 1, None, None, true),
+    ] {
+        let mut copies = vec![copy("pvc-a.kept-1", exported(epoch))];
+        copies.extend(beside.map(|name| copy(name, None)));
+        let survey = survey(&copies, volume.as_slice());
 
-    assert_eq!(survey.settle(NOW), []);
+        assert_eq!(survey.settle(NOW).is_empty(), is_last, "{survey:?}");
+        assert_eq!(survey.expendable(|_| 1).is_none(), is_last, "{survey:?}");
+    }
 }
 
 #[test]

@@ -57,6 +57,9 @@ struct KeptVolume {
     directory: String,
     /// What has left it.
     after: &'static str,
+    /// Whether it may be the last copy of its volume, and so does not expire.
+    #[serde(rename = "isLastCopy")]
+    is_last_copy: bool,
     #[serde(flatten)]
     kept: Kept,
 }
@@ -177,6 +180,7 @@ impl KeptVolume {
             claim: found.claim().map(str::to_owned),
             directory: found.copy.name.clone(),
             after: cause(&found),
+            is_last_copy: found.answer.inventory.survey.is_last_resort(found.copy),
             kept: Kept {
                 until,
                 bytes: bytes.copied(),
@@ -185,12 +189,17 @@ impl KeptVolume {
     }
 
     fn row(&self, now: Timestamp) -> [String; 5] {
+        let deleted_in = if self.is_last_copy {
+            "- (may be the last copy)".to_owned()
+        } else {
+            age(self.kept.until.as_second() - now.as_second())
+        };
         [
             self.node.clone(),
             self.claim.as_ref().unwrap_or(&self.directory).clone(),
             self.after.to_owned(),
             self.kept.bytes.map_or("-".to_owned(), size),
-            age(self.kept.until.as_second() - now.as_second()),
+            deleted_in,
         ]
     }
 }

@@ -78,7 +78,7 @@ fn row(holdings: &Holdings, found: &Found<'_>, contents: Option<Contents>) -> [S
         (Verdict::Arriving, _) => "arriving".to_owned(),
         (Verdict::Kept, None) => "kept".to_owned(),
         (Verdict::Kept, _) if found.answer.inventory.survey.is_last_resort(found.copy) => {
-            "kept while the volume's node is down".to_owned()
+            "kept, and may be the last copy".to_owned()
         }
         (Verdict::Kept, Some(until)) => {
             let left = age(until.as_second() - now_s);

@@ -24,6 +24,8 @@ pub(super) enum Step {
     Recover,
     Reboot,
     LoseNode,
+    /// The node stays ready.
+    LoseDirectory,
     MoveDataDir,
     /// The former data directory stays, and so do the pods that run.
     CopyDataDir,
@@ -43,7 +45,7 @@ impl Step {
         Self::Write, Self::Write, Self::Write, Self::Write, Self::Delete, Self::Undo, Self::Move,
         Self::Move, Self::Choose, Self::BackUp, Self::Restore, Self::Restore, Self::Recover,
         Self::Reboot, Self::LoseNode, Self::MoveDataDir, Self::CopyDataDir, Self::LoseDisk,
-        Self::FillDisk, Self::PassMinute, Self::PassMinute, Self::PassDay,
+        Self::LoseDirectory, Self::FillDisk, Self::PassMinute, Self::PassMinute, Self::PassDay,
     ];
     #[rustfmt::skip]
     pub(super) const SAFE_IN_0_5: &[Self] = &[
@@ -73,6 +75,7 @@ impl World {
             Step::Choose => self.choose(at, &claim),
             Step::Restore => self.restore(),
             Step::LoseNode => self.lose(at),
+            Step::LoseDirectory => self.lose_directory(&claim),
             Step::PassMinute => self.pass(SignedDuration::from_mins(1)),
             Step::PassDay => self.pass(DELETED_VOLUME_KEPT.try_into().unwrap()),
             _ => self.change_machine(step, at),
@@ -114,9 +117,22 @@ impl World {
             {
                 self.violate(format!("node {at} deletes {}, which is bound", copy.name));
             }
+            if let Change::Remove(copy) = change
+                && let Some(volume) = self.living(stem(&copy.name))
+                && self.is_upgraded
+                && !self.is_within_reach(&volume)
+            {
+                self.violate(format!("node {at} deletes the last copy {}", copy.name));
+            }
             self.nodes[at].apply(change)?;
         }
         Some(())
+    }
+
+    fn is_within_reach(&self, volume: &Volume) -> bool {
+        let node = &self.nodes[volume.node];
+        let mut disks = node.disks.values();
+        !node.lacks_disk && disks.any(|disk| disk.directories.contains_key(&volume.directory))
     }
 
     fn living(&self, claim: &str) -> Option<Volume> {
@@ -457,6 +473,18 @@ impl World {
         for (_, Content { owner, write }) in contents {
             if let Some(owner) = owner.and_then(|claim| self.owners.get_mut(&claim)) {
                 owner.last_writes.remove(&write);
+            }
+        }
+        Some(())
+    }
+
+    fn lose_directory(&mut self, claim: &str) -> Option<()> {
+        let volume = self.living(claim)?;
+        self.stop_pod(claim);
+
+        for disk in self.nodes[volume.node].disks.values_mut() {
+            if let Some(Content { write, .. }) = disk.directories.remove(&volume.directory) {
+                self.owners.get_mut(claim)?.last_writes.remove(&write);
             }
         }
         Some(())

@@ -2,13 +2,16 @@
 //!
 //! The node deletes data by this answer. So it is as recent as the store, and a volume that cannot
 //! be read is an error. The node learns only of its own volumes and of those that it can name.
+//! A volume on another node is confirmed only if that node lists its directory meanwhile.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use http::StatusCode;
+use axum::body::Body;
+use futures::future::join_all;
+use http::{Request, StatusCode};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kontiki_rules::keywords::NodeConditionType;
-use kontiki_rules::local_volumes::{HOSTNAME, Reference, host_of, node_of, stem};
+use kontiki_rules::local_volumes::{HOSTNAME, Reference, StoredVolume, host_of, node_of, stem};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::core_v1;
 use kube::ResourceExt as _;
@@ -16,7 +19,8 @@ use serde_json::json;
 
 use crate::apiserver::api::{ObjectKey, core_kind};
 use crate::apiserver::conditions::has_condition;
-use crate::apiserver::http::{HandlerResult, HttpServer, respond};
+use crate::apiserver::http::{HandlerResult, HttpServer, body, respond};
+use crate::limits;
 
 impl HttpServer {
     pub(in crate::apiserver::http) async fn volume_references(
@@ -61,6 +65,8 @@ impl HttpServer {
         };
 
         let mut references = Vec::new();
+        // The indices of the references that each other node has to confirm.
+        let mut elsewhere: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         for entry in cache.all() {
             let is_named = names.contains(&*entry.name);
             if !is_named && !str::from_utf8(&entry.json).is_ok_and(may_be_here) {
@@ -72,21 +78,55 @@ impl HttpServer {
             let is_wanted = |it: &Reference| {
                 is_named || (is_here && (it.is_managed || it.path.contains("/volumes/")))
             };
-            if let Some(mut reference) = Reference::of(&volume, is_here).filter(is_wanted) {
-                reference.is_node_down = !is_here && !self.has_ready_node(&volume);
+            if let Some(reference) = Reference::of(&volume, is_here).filter(is_wanted) {
+                if !is_here && let Some(other) = self.ready_node_of(&volume) {
+                    elsewhere.entry(other).or_default().push(references.len());
+                }
                 references.push(reference);
+            }
+        }
+
+        let listings = join_all(elsewhere.keys().map(|node| self.directories_on(node))).await;
+        for (indices, listed) in elsewhere.values().zip(listings) {
+            let listed = listed.unwrap_or_default();
+            for &index in indices {
+                let reference = &mut references[index];
+                reference.is_unconfirmed = !listed.contains(reference.directory());
             }
         }
         Ok(respond::json(StatusCode::OK, &json!(references)))
     }
 
-    fn has_ready_node(&self, volume: &PersistentVolume) -> bool {
+    /// The name of the volume's node, if that is ready.
+    fn ready_node_of(&self, volume: &PersistentVolume) -> Option<String> {
+        let host = host_of(volume)?;
         let nodes = self.inner.api.cache(core_kind("nodes")).all();
-        let mut on_host = nodes
+        let on_host = nodes
             .iter()
-            .filter(|node| node.label(HOSTNAME) == host_of(volume));
+            .filter(|node| node.label(HOSTNAME) == Some(host));
+        let node = on_host.min_by_key(|node| &*node.name != host)?;
 
-        on_host.any(|node| has_condition(&node.object(), NodeConditionType::Ready))
+        has_condition(&node.object(), NodeConditionType::Ready).then(|| node.name.to_string())
+    }
+
+    /// The plain directories that a node has now. `None` if it does not answer, or lacks its disk.
+    ///
+    /// The agent answers this route from its disk alone. With any other, it would ask for its own
+    /// references, and two nodes could wait for each other.
+    async fn directories_on(&self, node: &str) -> Option<BTreeSet<String>> {
+        let ask = async {
+            let request = Request::get("/volumes").body(Body::empty()).ok()?;
+            let response = self.inner.backends.ask_agent(node, request).await.ok()?;
+            let response = Some(response).filter(|it| it.status().is_success())?;
+
+            let listing = Body::new(response.into_body());
+            let listing = body::receive(listing, limits::VOLUME_LISTING_BYTES_MAX).await;
+            serde_json::from_slice::<Vec<StoredVolume>>(&listing.ok()?).ok()
+        };
+        let stored = tokio::time::timeout(limits::VOLUME_CONFIRMATION_WAIT, ask).await;
+
+        let plain = stored.ok()??.into_iter().filter(|it| it.kept.is_none());
+        Some(plain.map(|it| it.directory).collect())
     }
 
     /// Any node can give itself the volume's host name as its label, so the node that has this name

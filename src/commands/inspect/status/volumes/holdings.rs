@@ -168,7 +168,11 @@ impl Holdings {
 
         let reference = |volume| {
             let is_here = node_of(volume, &self.nodes).is_some_and(|it| it.name_any() == node);
-            Reference::of(volume, is_here)
+            // Such an agent deletes a copy without anybody's confirmation.
+            Some(Reference {
+                is_unconfirmed: false,
+                ..Reference::of(volume, is_here)?
+            })
         };
         inventory.survey.references = self.volumes.iter().filter_map(reference).collect();
         inventory
