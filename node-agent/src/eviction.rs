@@ -1,11 +1,13 @@
 //! Decides when the node runs short of a resource, and which pod must go.
 //!
 //! [`threshold`] compares what is left with the settings, [`pressure`] turns shortages into the
-//! Node's conditions, [`ranking`] chooses a pod, and [`storage`] finds pods that exceed their own
-//! limits. These are pure: [`crate::node::eviction`] measures and acts.
+//! Node's conditions, [`ranking`] chooses a pod, [`payer`] weighs pods against local volumes, and
+//! [`storage`] finds pods that exceed their own limits. These are pure: [`crate::node::eviction`]
+//! measures and acts.
 
 pub mod images;
 pub(crate) mod message;
+pub(crate) mod payer;
 pub(crate) mod pressure;
 pub(crate) mod ranking;
 pub(crate) mod storage;
@@ -82,6 +84,8 @@ pub struct PodUse {
     pub containers: Vec<ContainerUse>,
     /// The volumes of the type `emptyDir` that are on a disk.
     pub volumes: Vec<(String, DiskUse)>,
+    /// The directories of the local volumes that the pod may write to. They are not in `disk`.
+    pub local_volumes: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

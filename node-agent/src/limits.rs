@@ -185,6 +185,9 @@ pub(crate) const VOLUME_MEASURING_PAUSE: u32 = 100;
 pub(crate) const VOLUME_SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// Below this share of free space on a disk that has only volumes, kept ones are deleted.
 pub(crate) const VOLUME_DISK_FREE_PERCENT_MIN: u64 = 10;
+/// Less than this share of a disk's reserve is too little to evict a pod for ahead of its rank, or
+/// to delete kept volumes for if that leaves the disk short.
+pub(crate) const DISK_RESERVE_TRIFLE_PERCENT: u64 = 10;
 /// How long a request waits for the sizes of volumes. Then it goes without.
 pub(crate) const VOLUME_MEASURING_WAIT: Duration = Duration::from_millis(500);
 /// How long the size of a volume in use is good. Clients that wait for it ask more often.

@@ -2,8 +2,8 @@
 //!
 //! They have the steps and the invariant of the model in `kontiki_rules::local_volumes`: the last
 //! write of a claim is in use, or `kontiki status` names it with a command that brings it back,
-//! unless its owner has deleted it more than a day ago or was told that it had to go. The test
-//! reads the nodes' disks to find that write, and runs the printed command.
+//! unless its owner has deleted it more than a day ago. The test reads the nodes' disks to find
+//! that write, and runs the printed command.
 //!
 //! `cargo xtask drill --volumes` sets the variables, and without them this is a short run.
 //!
@@ -282,35 +282,21 @@ impl Story {
         });
     }
 
+    /// The kept copies are too small to help, so even that of a deleted claim stays.
     fn fill_disk(&mut self) {
-        self.cluster
-            .with_full_disk(|cluster| cluster.await_sweep(NODES[WITH_DISK]));
-
-        if self.is_gone() {
-            let report = format!("of default/{}.", self.claim());
-            wait_for("status to report the deletion", TIMEOUT, || {
-                self.cluster
-                    .kontiki("status")
-                    .1
-                    .contains(&report)
-                    .then_some(())
-            });
-            self.next_tenant();
-        }
+        self.cluster.with_full_disk(|cluster| {
+            cluster.reboot(WITH_DISK);
+            cluster.await_sweep();
+        });
     }
 
     fn pass_day(&mut self) {
         self.cluster.age_kept_copies();
-        self.cluster.await_sweep("");
+        self.cluster.await_sweep();
 
         if self.is_deleted {
             self.next_tenant();
         }
-    }
-
-    fn is_gone(&self) -> bool {
-        let is_nowhere = |text: &String| self.cluster.copies_with(text).is_empty();
-        self.is_deleted && self.last_write.as_ref().is_some_and(is_nowhere)
     }
 
     fn next_tenant(&mut self) {

@@ -1,6 +1,7 @@
 //! Explains an eviction to the owner of the pod, in the kubelet's words.
 
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_rules::local_volumes::VolumeCopy;
 
 use super::PodUse;
 use super::threshold::{Resource, Shortage};
@@ -10,18 +11,10 @@ use crate::spec::{containers_of, spec_of};
 /// The message for a pod that the node evicts because of a shortage. It names the containers that
 /// use more than they requested.
 pub(crate) fn low_on(shortage: &Shortage, pod: &Pod, used: &PodUse) -> String {
-    let Shortage {
-        resource,
-        threshold,
-        available,
-    } = *shortage;
+    let resource = shortage.resource;
     let name = resource.name();
     let quantity = |amount| resource.quantity(amount);
-    let threshold = quantity(threshold);
-    let available = quantity(available);
-    let mut message = format!(
-        "The node was low on resource: {name}. Threshold quantity: {threshold}, available: {available}. "
-    );
+    let mut message = low(shortage);
 
     for container in &used.containers {
         let used = match resource {
@@ -50,6 +43,24 @@ pub(crate) fn low_on(shortage: &Shortage, pod: &Pod, used: &PodUse) -> String {
         }
     }
     message
+}
+
+/// The message for a pod that can write to a volume that is past its size.
+pub(crate) fn past_claim(shortage: &Shortage, volume: &VolumeCopy) -> String {
+    let claim = volume.claim.as_ref().unwrap_or(&volume.name);
+    let low = low(shortage);
+    format!(
+        "{low}The volume of {claim} has more than its claim allows. Raise the claim's request. "
+    )
+}
+
+fn low(shortage: &Shortage) -> String {
+    let name = shortage.resource.name();
+    let threshold = shortage.resource.quantity(shortage.threshold);
+    let available = shortage.resource.quantity(shortage.available);
+    format!(
+        "The node was low on resource: {name}. Threshold quantity: {threshold}, available: {available}. "
+    )
 }
 
 #[cfg(test)]

@@ -11,13 +11,17 @@ use crate::spec::resources::{ephemeral_storage, pod_amounts};
 use crate::spec::spec_of;
 
 /// The pod to evict so that the node regains the resource. `None` if every pod is critical.
-pub(crate) fn choose(resource: Resource, pods: &[(Pod, PodUse)]) -> Option<&(Pod, PodUse)> {
-    let candidates = pods.iter().filter(|(pod, _)| !is_critical_or_static(pod));
+pub(crate) fn choose<'a>(
+    resource: Resource,
+    pods: impl IntoIterator<Item = &'a (Pod, PodUse)>,
+) -> Option<&'a (Pod, PodUse)> {
+    let pods = pods.into_iter();
+    let candidates = pods.filter(|(pod, _)| !is_critical_or_static(pod));
     candidates.min_by_key(|(pod, used)| rank(resource, pod, used))
 }
 
-/// The lowest goes first.
-fn rank(resource: Resource, pod: &Pod, used: &PodUse) -> (bool, i32, Reverse<i128>) {
+/// What the pod uses beyond its request. Negative if it uses less.
+pub(super) fn excess(resource: Resource, pod: &Pod, used: &PodUse) -> i128 {
     let disk = used.disk.unwrap_or_default();
     let (amount, requested) = match resource {
         Resource::Memory => (
@@ -29,14 +33,16 @@ fn rank(resource: Resource, pod: &Pod, used: &PodUse) -> (bool, i32, Reverse<i12
         Resource::Inodes => (disk.inodes, 0),
         Resource::Pids => (used.processes, 0),
     };
+    i128::from(amount) - i128::from(requested)
+}
+
+/// The lowest goes first.
+fn rank(resource: Resource, pod: &Pod, used: &PodUse) -> (bool, i32, Reverse<i128>) {
+    let excess = excess(resource, pod, used);
 
     // Every pod has processes, so only its priority and their number count.
-    let is_within_request = resource != Resource::Pids && amount <= requested;
-    (
-        is_within_request,
-        priority(pod),
-        Reverse(i128::from(amount) - i128::from(requested)),
-    )
+    let is_within_request = resource != Resource::Pids && excess <= 0;
+    (is_within_request, priority(pod), Reverse(excess))
 }
 
 #[cfg(test)]

@@ -116,6 +116,12 @@ pub struct Shortage {
     pub available: u64,
 }
 
+impl Shortage {
+    pub(crate) fn deficit(&self) -> u64 {
+        self.threshold.saturating_sub(self.available)
+    }
+}
+
 /// How much of each resource must stay available.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Thresholds(Vec<(Signal, Amount)>);

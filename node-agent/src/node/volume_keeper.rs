@@ -21,11 +21,11 @@ use kontiki_rules::local_volumes::{
 use kube::Client;
 use tokio::time::timeout;
 
+pub(crate) use self::room::Disk;
 use self::sizes::Sizes;
 use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::Recorder;
 use crate::config::AgentConfig;
-use crate::eviction::threshold::Resource;
 use crate::io::files::Files;
 use crate::io::spawn_blocking;
 use crate::limits::{VOLUME_MEASURING_WAIT, VOLUME_REFERENCES_TIMEOUT, VOLUME_SWEEP_INTERVAL};
@@ -114,13 +114,12 @@ impl VolumeKeeper {
 
     /// Waits a moment for the sizes of the kept copies. A large one is ready for a later request.
     pub(crate) async fn measure_kept(&self, copies: &[VolumeCopy]) {
-        let _ = timeout(VOLUME_MEASURING_WAIT, self.measure_all_kept(copies)).await;
-    }
-
-    async fn measure_all_kept(&self, copies: &[VolumeCopy]) {
-        for copy in copies.iter().filter(|it| it.kept_until().is_some()) {
-            self.sizes.of(copy).await;
-        }
+        let measure = async {
+            for copy in copies.iter().filter(|it| it.kept_until().is_some()) {
+                self.sizes.of(copy).await;
+            }
+        };
+        let _ = timeout(VOLUME_MEASURING_WAIT, measure).await;
     }
 
     pub(crate) fn known_size(&self, copy: &VolumeCopy) -> Option<Size> {
@@ -276,8 +275,6 @@ impl VolumeKeeper {
             *settled_epoch = epoch;
             self.purge().await?;
         }
-
-        while self.is_own_disk_short().await? && self.make_room(Resource::Disk).await {}
         purged
     }
 

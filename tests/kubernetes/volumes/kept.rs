@@ -1,9 +1,11 @@
 //! A deleted local volume is kept for the undo of its claim, and for nobody else.
 
+use std::path::Path;
+
 use super::super::history::{run, words};
 use crate::support::dev::{Dev, TIMEOUT};
 use crate::support::images::busybox_image;
-use crate::support::machines::{Machine, Network};
+use crate::support::machines::{KUBECONFIG, Machine, Network};
 use crate::support::{Kubectl, text, wait_for};
 
 const CLAIM: &str = "---
@@ -168,15 +170,15 @@ fn a_new_claim_of_the_same_name_gets_no_kept_volume(dev: &Dev) -> String {
     refusal.split('`').nth(1).expect(&refusal).to_owned()
 }
 
-#[test]
-fn a_kept_volume_goes_before_a_pod_is_evicted() {
-    const VOLUMES: &str = "/var/lib/kontiki/node-agent/volumes";
+const VOLUMES: &str = "/var/lib/kontiki/node-agent/volumes";
 
-    let dir = tempfile::tempdir().unwrap();
-    let mut network = Network::enter().unwrap();
-    let machine = Machine::boot(&mut network, dir.path(), "only");
-    machine.succeed("mkdir /var/lib/kontiki && mount -t tmpfs -o size=600m disk /var/lib/kontiki");
-    let image = busybox_image(dir.path());
+/// A cluster of one machine that must keep 100 MiB free, with a disk of 600 MiB at `mount_point`.
+fn with_small_disk(network: &mut Network, dir: &Path, mount_point: &str) -> Machine {
+    let machine = Machine::boot(network, dir, "only");
+    machine.succeed(&format!(
+        "mkdir -p {mount_point} && mount -t tmpfs -o size=600m,mode=700 disk {mount_point}"
+    ));
+    let image = busybox_image(dir);
     let flags = "--eviction-hard 'nodefs.available<100Mi' --image-gc-high-threshold 100";
     let agent = machine.create_cluster("").swap_remove(1);
     machine.spawn_agent_with_thresholds(
@@ -184,8 +186,58 @@ fn a_kept_volume_goes_before_a_pod_is_evicted() {
         flags,
     );
     machine.await_node("only");
+    machine
+}
 
-    machine.apply(&(application("gone") + &application("stays")));
+#[test]
+fn a_claim_that_fills_the_disk_of_the_volumes_costs_only_its_own_pod() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let machine = with_small_disk(&mut network, dir.path(), VOLUMES);
+    let await_listing = |what: &str, is_done: fn(&str) -> bool| {
+        wait_for(what, TIMEOUT, || {
+            is_done(&machine.succeed("kontiki volume list")).then_some(())
+        });
+    };
+
+    let large = application("gone").replace("1Mi", "100Mi");
+    machine.apply(&(large + &application("stays") + &application("greedy")));
+    machine.kubectl("wait --for=condition=Available --timeout=60s deployment --all");
+    machine.kubectl("exec deployment/gone -- dd if=/dev/zero of=/data/large bs=1M count=60");
+    machine.kubectl("delete deployment/gone pvc/gone");
+    await_listing("the kept volume", |list| list.contains("after deletion"));
+
+    // The pod may be evicted before it has finished.
+    machine.run(&format!(
+        "KUBECONFIG={KUBECONFIG} kubectl exec deployment/greedy -- dd if=/dev/zero of=/data/large bs=1M count=510"
+    ));
+    wait_for("the eviction", TIMEOUT, || {
+        let messages = machine.kubectl("get pods -o 'jsonpath={.items[*].status.message}'");
+        messages.contains("default/greedy has more").then_some(())
+    });
+    machine.kubectl("wait --for=condition=DiskPressure --timeout=60s node/only");
+
+    // This ends the shortage, so all that anybody had to pay is paid.
+    machine.kubectl("delete deployment/greedy pvc/greedy");
+    await_listing("its volume to go", |list| !list.contains("default/greedy"));
+    assert!(
+        machine
+            .succeed("kontiki volume list")
+            .contains("default/gone")
+    );
+    assert_eq!(
+        machine.kubectl("exec deployment/stays -- cat /data/starts"),
+        "x"
+    );
+}
+
+#[test]
+fn a_kept_volume_goes_before_a_pod_is_evicted() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let machine = with_small_disk(&mut network, dir.path(), "/var/lib/kontiki");
+
+    machine.apply(&(application("gone").replace("1Mi", "100Mi") + &application("stays")));
     machine
         .kubectl("wait --for=condition=Available --timeout=60s deployment/gone deployment/stays");
     machine.kubectl("exec deployment/gone -- dd if=/dev/zero of=/data/large bs=1M count=60");

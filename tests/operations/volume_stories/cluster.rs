@@ -278,16 +278,9 @@ impl Cluster {
         }
     }
 
-    /// Waits until the nodes whose name begins like this have no copy that they call kept and due.
-    /// On a full disk, all kept copies are due.
-    pub fn await_sweep(&self, node: &str) {
-        let is_due = |row: &str| {
-            let of_node = row
-                .split_whitespace()
-                .nth(1)
-                .is_some_and(|it| it.starts_with(node));
-            of_node && row.contains("kept for") && (!node.is_empty() || !row.contains(" h after"))
-        };
+    /// Waits until the nodes have no copy that they call kept and due.
+    pub fn await_sweep(&self) {
+        let is_due = |row: &str| row.contains("kept for") && !row.contains(" h after");
         wait_for("the kept copies to be deleted", TIMEOUT, || {
             let (has_listed, list) = self.kontiki("volume list");
             (has_listed && !list.lines().any(is_due)).then_some(())

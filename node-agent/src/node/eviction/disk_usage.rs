@@ -3,13 +3,16 @@
 use std::io;
 use std::path::Path;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Volume};
 use rustix::fs::{FileType, Stat};
 
 use crate::eviction::{ContainerUse, DiskUse, PodUse};
 use crate::io::directory::Directory;
 use crate::io::files::Files;
 use crate::io::walk::{Walked, walk};
+use crate::pod::driver::volumes::locate;
+use crate::spec::spec_of;
+use crate::volume::plan::VolumeLocation;
 
 /// The size of blocks in `st_blocks`, whatever the file system uses.
 const BLOCK_BYTES: u64 = 512;
@@ -65,8 +68,21 @@ pub(crate) fn add(files: &Files, pod: &Pod, used: PodUse) -> PodUse {
         disk: Some(sum),
         containers,
         volumes,
+        local_volumes: writable_local_volumes(files, pod),
         ..used
     }
+}
+
+fn writable_local_volumes(files: &Files, pod: &Pod) -> Vec<String> {
+    let own = files.persistent_dir();
+    let directory = |volume: &Volume| match locate(files, pod, &volume.name)? {
+        VolumeLocation::Path(path) if path.parent() == Some(&own) => {
+            Some(path.file_name()?.to_str()?.to_owned())
+        }
+        _ => None,
+    };
+    let volumes = spec_of(pod).volumes.iter().flatten();
+    volumes.filter_map(directory).collect()
 }
 
 /// What is in a directory beneath a trusted one. Nothing if it does not exist.

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::availability::Availability;
 use super::disk_usage;
 use super::image_collection::ImageCollector;
+use super::volume_relief::{Relief, VolumeRelief};
 use crate::client::recorder::{Note, Recorder};
 use crate::config::AgentConfig;
 use crate::eviction::pressure::{Pressure, Pressures};
@@ -52,6 +53,7 @@ impl Evictor {
         let mut observed = Pressures::default();
         let mut measure_at = Instant::now();
         let mut collector = ImageCollector::new(self);
+        let mut volumes = VolumeRelief::new(self);
         loop {
             collector.collect_if_due().await;
 
@@ -64,15 +66,17 @@ impl Evictor {
             }
 
             if stopping.is_empty() {
-                let shortages = self.shortages(&mut collector).await;
+                self.collect_images(&mut collector).await;
+                let (shortages, relief) = self.shortages(&mut volumes).await;
                 self.log_new(&shortages);
+
+                // The thresholds do not cover a disk that has only volumes.
+                let of_volumes = (!matches!(relief, Relief::Ranked)).then_some(Pressure::Disk);
                 let found = shortages
                     .iter()
                     .map(|shortage| shortage.resource.pressure());
-                self.publish(observed.observe(found, Timestamp::now()));
-                if let Some(shortage) = shortages.first() {
-                    stopping.extend(self.relieve(shortage).await);
-                }
+                self.publish(observed.observe(found.chain(of_volumes), Timestamp::now()));
+                stopping.extend(self.relieve(&shortages, relief).await);
             }
 
             if stopping.is_empty() {
@@ -139,48 +143,29 @@ impl Evictor {
         stopping
     }
 
-    /// The shortages that remain after removing unused images and kept volumes.
-    async fn shortages(&self, collector: &mut ImageCollector<'_>) -> Vec<Shortage> {
-        let lacks_disk = |found: &[Shortage]| {
-            found
-                .iter()
-                .any(|shortage| shortage.resource.pressure() == Pressure::Disk)
-        };
+    /// First collects down to the low threshold. Only if that is not enough, removes all unused
+    /// images.
+    async fn collect_images(&self, collector: &mut ImageCollector<'_>) {
+        let lacks_disk = || self.observe().iter().any(is_of_disk);
+        if !lacks_disk() {
+            return;
+        }
 
-        // First collect down to the low threshold. Only if that is not enough, remove all unused
-        // images.
-        let mut shortages = self.observe();
-        if lacks_disk(&shortages) {
-            collector.collect().await;
-            shortages = self.observe();
-        }
-        if lacks_disk(&shortages) {
+        collector.collect().await;
+        if lacks_disk() {
             collector.remove_all().await;
-            shortages = self.observe();
         }
-        // Unlike an image, a kept volume cannot be pulled again. So only as many go as must.
-        while self.discard_kept_volume(&shortages).await {
-            shortages = self.observe();
-        }
-        shortages
     }
 
-    /// Deletes a kept volume, if it is on a disk that is short. Returns whether it did.
-    async fn discard_kept_volume(&self, shortages: &[Shortage]) -> bool {
-        let volumes = &self.volume_keeper.volumes;
-        let data_dir = &self.config.data_dir;
-        let would_help = |shortage: &&Shortage| match shortage.resource {
-            Resource::Disk | Resource::Inodes => volumes.shares_disk_with(data_dir),
-            other => {
-                other.pressure() == Pressure::Disk
-                    && volumes.shares_disk_with(&data_dir.join("images"))
-            }
-        };
+    /// The shortages that remain after kept volumes have paid, and what the volumes say to them.
+    async fn shortages(&self, volumes: &mut VolumeRelief<'_>) -> (Vec<Shortage>, Relief) {
+        let before = self.observe();
+        let relief = volumes.check().await;
 
-        match shortages.iter().find(would_help) {
-            Some(shortage) => self.volume_keeper.make_room(shortage.resource).await,
-            None => false,
-        }
+        // One that has begun meanwhile waits for the next round, because a claim may be its cause.
+        let mut shortages = self.observe();
+        shortages.retain(|it| before.iter().any(|known| known.resource == it.resource));
+        (shortages, relief)
     }
 
     fn observe(&self) -> Vec<Shortage> {
@@ -231,29 +216,52 @@ impl Evictor {
     }
 
     /// Evicts a single pod: the next measurement shows whether another one has to go.
-    async fn relieve(&self, shortage: &Shortage) -> Option<oneshot::Receiver<()>> {
+    async fn relieve(
+        &self,
+        shortages: &[Shortage],
+        relief: Relief,
+    ) -> Option<oneshot::Receiver<()>> {
+        let lacks_memory = shortages.iter().any(|it| it.resource == Resource::Memory);
+        let shortage = match relief {
+            Relief::Evict {
+                pod,
+                resource,
+                message,
+            } if !lacks_memory => {
+                self.record_attempt(resource);
+                return self.evict_for(resource, &pod, message).await;
+            }
+            Relief::Hold { spares_pods: true } => shortages.iter().find(|it| !is_of_disk(it)),
+            Relief::Evict { .. } | Relief::Hold { .. } | Relief::Ranked => shortages.first(),
+        }?;
         let resource = shortage.resource;
-        self.record(true, "EvictionThresholdMet", |_, _| {
-            format!("Attempting to reclaim {}", resource.name())
-        });
+        self.record_attempt(resource);
 
         let mut pods = self.running();
         // Measuring walks the pods' directories, so it is done only when the ranking needs it.
-        if matches!(resource, Resource::Disk | Resource::Inodes) {
+        if is_of_disk(shortage) {
             pods = self.measured(pods).await;
         }
         let (pod, used) = ranking::choose(resource, &pods)?;
         let message = message::low_on(shortage, pod, used);
+        self.evict_for(resource, pod, message).await
+    }
 
+    fn record_attempt(&self, resource: Resource) {
+        self.record(true, "EvictionThresholdMet", |_, _| {
+            format!("Attempting to reclaim {}", resource.name())
+        });
+    }
+
+    async fn evict_for(
+        &self,
+        resource: Resource,
+        pod: &Pod,
+        message: String,
+    ) -> Option<oneshot::Receiver<()>> {
         crate::metrics::EVICTIONS.add([resource.signal_name()], 1.0);
-        self.evict(
-            pod,
-            Eviction {
-                message,
-                cause: Cause::Pressure,
-            },
-        )
-        .await
+        let cause = Cause::Pressure;
+        self.evict(pod, Eviction { message, cause }).await
     }
 
     async fn evict(&self, pod: &Pod, eviction: Eviction) -> Option<oneshot::Receiver<()>> {
@@ -296,7 +304,7 @@ impl Evictor {
     }
 
     /// The pods with processes, and what they use apart from the disk.
-    fn running(&self) -> Vec<(Pod, PodUse)> {
+    pub(super) fn running(&self) -> Vec<(Pod, PodUse)> {
         let accounts = self.usage.sample().pods;
         let used = |pod: Pod| {
             let account = accounts
@@ -307,7 +315,7 @@ impl Evictor {
         self.pod_table.all().into_iter().filter_map(used).collect()
     }
 
-    async fn measured(&self, pods: Vec<(Pod, PodUse)>) -> Vec<(Pod, PodUse)> {
+    pub(super) async fn measured(&self, pods: Vec<(Pod, PodUse)>) -> Vec<(Pod, PodUse)> {
         let files = self.files.clone();
         let measure = move |(pod, used): (Pod, PodUse)| {
             let used = disk_usage::add(&files, &pod, used);
@@ -320,6 +328,10 @@ impl Evictor {
             Vec::new()
         })
     }
+}
+
+fn is_of_disk(shortage: &Shortage) -> bool {
+    shortage.resource.pressure() == Pressure::Disk
 }
 
 fn pod_use(account: &PodAccount) -> PodUse {

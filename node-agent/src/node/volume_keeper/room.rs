@@ -1,53 +1,117 @@
-//! How much the volumes' disk can take, and the early deletion of kept copies when it is short.
+//! How much the volumes' disk can take, who has taken it, and the early deletion of kept copies.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ObjectReference;
-use kontiki_rules::local_volumes::{Change, DELETED_EARLY, Size, Survey, VolumeCopy};
+use kontiki_rules::local_volumes::{Change, DELETED_EARLY, Form, Size, Survey, VolumeCopy};
 
-use super::{KeeperError, OlderServer, VolumeKeeper, blocking};
+use super::{KeeperError, OlderServer, VolumeKeeper};
 use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::Note;
-use crate::eviction::threshold::{Resource, Signal};
+use crate::eviction::payer::{Ledger, VolumeUse};
+use crate::eviction::threshold::{Resource, Shortage, Signal};
 use crate::limits::VOLUME_DISK_FREE_PERCENT_MIN;
+use crate::spec::quantity::units;
 
-impl VolumeKeeper {
-    /// Deletes one kept copy for lack of the resource. Returns whether it did.
-    pub(crate) async fn make_room(self: &Arc<Self>, resource: Resource) -> bool {
-        self.try_to_make_room(resource)
-            .await
-            .unwrap_or_else(|error| {
-                warn_unless_outage!(error = error.to_string(), "cannot delete a kept volume");
-                false
-            })
+/// The file system of `volumes/`.
+pub(crate) struct Disk {
+    capacity: Size,
+    available: Size,
+    /// What has to stay free.
+    reserved: Size,
+    /// Whether the pods' own files are on it too.
+    pub has_pods: bool,
+}
+
+impl Disk {
+    pub(crate) fn shortage(&self) -> Option<Shortage> {
+        let of = |resource| Shortage {
+            resource,
+            threshold: amount(resource, self.reserved),
+            available: amount(resource, self.available),
+        };
+        let mut both = [Resource::Disk, Resource::Inodes].map(of).into_iter();
+        both.find(|shortage| shortage.deficit() > 0)
     }
 
-    async fn try_to_make_room(self: &Arc<Self>, resource: Resource) -> Result<bool, KeeperError> {
-        let copies = self.list().await?.copies;
-        if copies.iter().all(|copy| copy.kept_until().is_none()) {
-            return Ok(false);
+    /// What a claim of this size may have. It names no number of inodes, so it gets its share of
+    /// the disk's, and no less than the reserve.
+    fn allowance(&self, bytes: u64) -> Size {
+        let share = u128::from(bytes) * u128::from(self.capacity.inodes)
+            / u128::from(self.capacity.bytes.max(1));
+        let share = u64::try_from(share).unwrap_or(u64::MAX);
+        Size {
+            bytes,
+            inodes: share.max(self.reserved.inodes),
         }
-        self.measure_all_kept(&copies).await;
+    }
+}
 
-        let discard = move |keeper: &Self, survey: Survey| {
-            let weight = |copy: &VolumeCopy| {
-                let size = keeper.known_size(copy).unwrap_or_default();
-                match resource {
-                    Resource::Inodes => size.inodes,
-                    _ => size.bytes,
-                }
-            };
-            let Some(copy) = survey.expendable(weight) else {
-                return Ok(false);
-            };
+impl VolumeKeeper {
+    /// Measures all copies, which may take long. `None` if the node cannot list them.
+    pub(crate) async fn ledger(
+        self: &Arc<Self>,
+        disk: &Disk,
+        resource: Resource,
+    ) -> Option<Ledger> {
+        let mut copies = self.list().await.ok()?.copies;
+        if copies.is_empty() {
+            return None;
+        }
+        let surveyed = self.with_survey(OlderServer::Refuse, |_, survey| Ok(survey));
+        let survey = surveyed.await.unwrap_or_else(|_| {
+            // Without the API no copy may go, but the notes still have the claims' sizes.
+            copies.retain(|copy| copy.form == Form::Plain);
+            Survey {
+                copies,
+                ..Survey::default()
+            }
+        });
 
-            keeper.apply(&[Change::Remove(copy.clone())])?;
-            keeper.report_early_deletion(copy);
-            Ok(true)
+        let mut uses = BTreeMap::new();
+        for copy in survey.copies.iter().filter(|it| it.form <= Form::Plain) {
+            let measured = self.sizes.afresh(copy).await;
+            let used = amount(resource, measured.map(|it| it.size).unwrap_or_default());
+
+            let request = survey.volume_of(copy).and_then(|it| it.request.as_ref());
+            let request = request.or(copy.request.as_ref());
+            let bytes = request.and_then(|it| units(&it.size));
+            let allowed = disk.allowance(bytes.map_or(u64::MAX, i64::unsigned_abs));
+
+            let volume = VolumeUse {
+                amount: used,
+                excess: used.saturating_sub(amount(resource, allowed)),
+            };
+            uses.insert(copy.file_name(), volume);
+        }
+        Some(Ledger {
+            survey,
+            uses,
+            has_pods: disk.has_pods,
+        })
+    }
+
+    /// Deletes a kept copy before its time, if it is still expendable. Returns whether it did.
+    pub(crate) async fn discard(self: &Arc<Self>, copy: VolumeCopy) -> bool {
+        let remove = move |keeper: &Self, survey: Survey| {
+            let is_expendable = survey.copies.contains(&copy) && survey.is_expendable(&copy);
+            if is_expendable {
+                keeper.apply(&[Change::Remove(copy.clone())])?;
+                keeper.report_early_deletion(&copy);
+            }
+            Ok(is_expendable)
         };
-        let is_discarded = self.with_survey(OlderServer::Refuse, discard).await?;
-        self.purge().await?;
-        Ok(is_discarded)
+        let discard = async {
+            let is_discarded = self.with_survey(OlderServer::Refuse, remove).await?;
+            self.purge().await?;
+            Ok(is_discarded)
+        };
+
+        discard.await.unwrap_or_else(|error: KeeperError| {
+            warn_unless_outage!(error = error.to_string(), "cannot delete a kept volume");
+            false
+        })
     }
 
     /// Tells the administrator through the Node, and the tenant in the claim's namespace.
@@ -84,6 +148,18 @@ impl VolumeKeeper {
 
     /// What the disk has beyond the thresholds at which the agent begins to delete.
     pub(super) fn room(&self) -> Option<Size> {
+        let disk = self.disk()?;
+        Some(Size {
+            bytes: disk.available.bytes.saturating_sub(disk.reserved.bytes),
+            // Some file systems, such as btrfs, have no fixed number of inodes.
+            inodes: match disk.capacity.inodes {
+                0 => u64::MAX,
+                _ => disk.available.inodes.saturating_sub(disk.reserved.inodes),
+            },
+        })
+    }
+
+    pub(crate) fn disk(&self) -> Option<Disk> {
         let disk = rustix::fs::statvfs(&self.volumes.dir).ok()?;
         let data_dir = &self.config.data_dir;
         let has_pods = self.volumes.shares_disk_with(data_dir);
@@ -102,26 +178,28 @@ impl VolumeKeeper {
         if !has_pods {
             reserved_bytes = reserved_bytes.max(capacity / 100 * VOLUME_DISK_FREE_PERCENT_MIN);
         }
-        let reserved_inodes = reserved(disk.f_files, Signal::NodeInodes, Signal::ImageInodes);
 
-        let available = disk.f_bavail.saturating_mul(disk.f_frsize);
-        Some(Size {
-            bytes: available.saturating_sub(reserved_bytes),
-            // Some file systems, such as btrfs, have no fixed number of inodes.
-            inodes: match disk.f_files {
-                0 => u64::MAX,
-                _ => disk.f_favail.saturating_sub(reserved_inodes),
+        Some(Disk {
+            capacity: Size {
+                bytes: capacity,
+                inodes: disk.f_files,
             },
+            available: Size {
+                bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+                inodes: disk.f_favail,
+            },
+            reserved: Size {
+                bytes: reserved_bytes,
+                inodes: reserved(disk.f_files, Signal::NodeInodes, Signal::ImageInodes),
+            },
+            has_pods,
         })
     }
+}
 
-    /// Eviction does not watch a disk that has only volumes.
-    pub(super) async fn is_own_disk_short(self: &Arc<Self>) -> Result<bool, KeeperError> {
-        let keeper = self.clone();
-        blocking(move || {
-            let is_own = !keeper.volumes.shares_disk_with(&keeper.config.data_dir);
-            Ok(is_own && keeper.room().is_some_and(|room| room.bytes == 0))
-        })
-        .await
+fn amount(resource: Resource, size: Size) -> u64 {
+    match resource {
+        Resource::Inodes => size.inodes,
+        _ => size.bytes,
     }
 }

@@ -40,6 +40,14 @@ impl Sizes {
         Some(walk.await?.0)
     }
 
+    /// Works like [`Self::of`], but takes no earlier walk for a copy that pods may have changed.
+    pub(super) async fn afresh(&self, copy: &VolumeCopy) -> Option<Contents> {
+        if copy.form == Form::Plain {
+            self.walks.lock().remove(&copy.file_name());
+        }
+        self.of(copy).await
+    }
+
     /// The size, if a walk has ended.
     pub(super) fn known(&self, copy: &VolumeCopy) -> Option<Size> {
         let walks = self.walks.lock();
