@@ -18,7 +18,7 @@ pub enum Change {
     Record(String, Option<Record>),
     Rename {
         from: VolumeCopy,
-        to: VolumeCopy,
+        to: Box<VolumeCopy>,
     },
     Remove(VolumeCopy),
     /// Sets aside the directory at this path, in a former data directory.
@@ -200,7 +200,7 @@ impl Survey {
         self.ensure_dispensable(copy)?;
         Ok(vec![Change::Rename {
             from: copy.clone(),
-            to,
+            to: Box::new(to),
         }])
     }
 
@@ -240,7 +240,10 @@ impl Survey {
         }
         if to.file_name() != file_name {
             let from = copy.clone();
-            changes.push(Change::Rename { from, to });
+            changes.push(Change::Rename {
+                from,
+                to: Box::new(to),
+            });
         }
         Ok(changes)
     }
@@ -332,7 +335,7 @@ impl Survey {
 fn rename(copy: &VolumeCopy, form: Form) -> Change {
     Change::Rename {
         from: copy.clone(),
-        to: copy.with(form),
+        to: Box::new(copy.with(form)),
     }
 }
 

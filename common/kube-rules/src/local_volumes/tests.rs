@@ -165,7 +165,7 @@ fn a_kept_twin_of_the_volume_is_set_aside_under_another_name() {
             Change::Record(MOVED.into(), Some(Record::Replaced)),
             Change::Rename {
                 from: twin,
-                to: copy(MOVED, None).with(Form::Kept(NOW))
+                to: Box::new(copy(MOVED, None).with(Form::Kept(NOW)))
             }
         ]
     );

@@ -257,7 +257,7 @@ impl World {
             let plain = survey.latest(name).filter(|copy| copy.form == Form::Plain);
             let rename = |copy: &VolumeCopy| Change::Rename {
                 from: copy.clone(),
-                to: copy.with(Form::Kept(self.now)),
+                to: Box::new(copy.with(Form::Kept(self.now))),
             };
             plain.map(rename).into_iter().collect()
         };
