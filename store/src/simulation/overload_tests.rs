@@ -270,15 +270,22 @@ fn a_leader_with_a_slow_disk_yields_when_its_memory_for_entries_is_full() {
             .disk
             .set(|faults| faults.bytes_per_second = Some(8_000_000));
 
-        let values = 2 * LOG_UNWRITTEN_BYTES_MAX / MEGABYTE;
-        for _ in 0..values {
-            if write(&leader, MEGABYTE, RECOVERY_MAX).await.is_err() {
-                break;
+        let has_yielded = || {
+            cluster
+                .leader()
+                .is_some_and(|now| now.number != leader.number)
+        };
+
+        // A simulated write frees its entries when it begins, so twice the limit may still fit.
+        let mut committed = 0;
+        while !has_yielded() && committed < 3 * LOG_UNWRITTEN_BYTES_MAX {
+            match write(&leader, MEGABYTE, RECOVERY_MAX).await {
+                Ok(()) => committed += MEGABYTE,
+                Err(_) => sleep(POLL).await,
             }
         }
-        cluster
-            .leader()
-            .is_some_and(|now| now.number != leader.number)
+        note(format_args!("{committed} bytes were committed"));
+        has_yielded()
     });
 }
 
