@@ -314,12 +314,6 @@ fn the_cluster_agrees_on_its_version_and_on_a_downgrade() {
             "3.7.0"
         );
 
-        let refusal = within(member.enable_downgrade("3.6")).await.unwrap_err();
-        assert!(matches!(
-            refusal,
-            DowngradeRefusal::Rule(DowngradeError::InProgress)
-        ));
-
         let other = cluster.members[&MemberId(3)].clone();
         until(async || other.cluster_version().as_deref() == Some("3.6.0")).await;
         let info = other.agreed().downgrade_info();
@@ -327,6 +321,13 @@ fn the_cluster_agrees_on_its_version_and_on_a_downgrade() {
             (info.enabled, info.target_version.as_str()),
             (true, "3.6.0")
         );
+
+        // The target is checked first, against the version that the downgrade has lowered.
+        let refusal = within(other.enable_downgrade("3.5")).await.unwrap_err();
+        assert!(matches!(
+            refusal,
+            DowngradeRefusal::Rule(DowngradeError::InProgress)
+        ));
 
         within(other.cancel_downgrade()).await.unwrap();
         let refusal = within(other.cancel_downgrade()).await.unwrap_err();
