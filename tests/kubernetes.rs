@@ -28,6 +28,7 @@ mod network;
 mod node;
 mod outside_services;
 mod overlayfs;
+mod owners;
 mod plan;
 mod pods;
 mod server_flags;

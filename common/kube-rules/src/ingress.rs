@@ -21,7 +21,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 pub use access::{Access, BasicAuth, Verdict, source_range};
 pub use cors::Cors;
 pub use external_auth::{AuthService, ExternalAuth};
-pub use hosts::{HostOwners, by_age, hosts};
+pub use hosts::{CATCH_ALL, HostOwners, by_age, claimed_hosts, hosts, is_catch_all, wildcard};
 pub use paths::{Paths, Rewrite, has_regex_paths, path_pattern, path_text, paths};
 pub use settings::{AffinityCookie, Redirects, Settings, Timeouts, Upstream, annotation_warnings};
 pub use template::{Template, Variable};

@@ -22,6 +22,7 @@ pub mod local_volumes;
 pub mod network;
 pub mod node_labels;
 pub mod objects;
+pub mod owners;
 pub mod parts;
 pub mod resources;
 pub mod shares;

@@ -21,6 +21,7 @@ use kontiki_rules::events::EventRecord;
 use kontiki_rules::keywords::{Keyword, TrafficPolicy};
 use kontiki_rules::load_balancer::{ANNOUNCED, announced_by};
 use kontiki_rules::network::Network;
+use kontiki_rules::owners::Owners;
 use serde_json::{Value, json};
 
 use super::cluster::{Changed, Cluster};
@@ -128,23 +129,23 @@ impl Controller for LoadBalancers {
             ));
         }
 
+        let warning = outcome.is_err();
         let (reason, message) = match outcome {
             Err(why) => ("SyncLoadBalancerFailed", why),
             Ok(_) if !wanted.is_empty() && ingress(service).is_empty() => {
-                ("EnsuredLoadBalancer", "Ensured load balancer")
+                ("EnsuredLoadBalancer", "Ensured load balancer".to_owned())
             }
             Ok(_) => return plan,
         };
 
         let about = object::reference(&Resource::SERVICE, service.as_ref());
         let component = self.name();
-        let warning = outcome.is_err();
         plan.then([Step::from(EventRecord {
             about,
             component,
             warning,
             reason,
-            message: message.to_owned(),
+            message,
         })]);
         plan
     }
@@ -152,11 +153,7 @@ impl Controller for LoadBalancers {
 
 impl LoadBalancers {
     /// The addresses that a Service should have, or why it has to wait.
-    fn addresses(
-        &self,
-        cluster: &Cluster,
-        service: &Service,
-    ) -> Result<BTreeSet<String>, &'static str> {
+    fn addresses(&self, cluster: &Cluster, service: &Service) -> Result<BTreeSet<String>, String> {
         if !is_ours(service) {
             return Ok(BTreeSet::new());
         }
@@ -165,7 +162,9 @@ impl LoadBalancers {
                 .as_ref()
                 .is_some_and(|families| *families == ["IPv6"])
         }) {
-            return Err("load balancers have IPv4 addresses, but spec.ipFamilies lacks IPv4");
+            return Err(
+                "load balancers have IPv4 addresses, but spec.ipFamilies lacks IPv4".into(),
+            );
         }
 
         if !self.pool.is_empty() {
@@ -258,6 +257,10 @@ fn local_nodes<'a>(cluster: &'a Cluster, service: &'a Service) -> Option<BTreeSe
     Some(ready.filter_map(|it| it.node_name.as_deref()).collect())
 }
 
+fn owners(node: &Node) -> Owners {
+    Owners::of(|key| node.annotation(key))
+}
+
 /// The nodes that take part.
 fn nodes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Node>> {
     cluster
@@ -267,236 +270,4 @@ fn nodes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Node>> {
 }
 
 #[cfg(test)]
-mod tests {
-    use kontiki_informers::action::Action;
-
-    use super::*;
-    use crate::cluster::fixture::now;
-
-    fn node(name: &str, ready: &str) -> Value {
-        let addresses = json!([{"type": "InternalIP", "address": format!("192.0.2.{name}")}, {"type": "Hostname", "address": name}]);
-        let conditions = json!([{"type": "Ready", "status": ready}]);
-        json!({"kind": "Node", "metadata": {"name": name}, "status": {"addresses": addresses, "conditions": conditions}})
-    }
-
-    fn service(name: &str, type_: &str, port: u16, ingress: &Value) -> Value {
-        json!({
-            "kind": "Service",
-            "metadata": {"name": name, "namespace": "a", "uid": name},
-            "spec": {"type": type_, "ports": [{"port": port, "protocol": "TCP"}]},
-            "status": {"loadBalancer": {"ingress": ingress}},
-        })
-    }
-
-    /// The new ingress of Service `web`, if it changes.
-    fn planned(objects: impl IntoIterator<Item = Value>) -> Option<Value> {
-        let cluster = Cluster::default().with(objects);
-        let plan = LoadBalancers::default().reconcile(
-            &cluster,
-            &Key::new("a", "web"),
-            &Attempt::default(),
-            now(),
-        );
-        plan.actions().find_map(|action| match action {
-            Action::Patch { patch, .. } => Some(patch["status"]["loadBalancer"]["ingress"].clone()),
-            _ => None,
-        })
-    }
-
-    #[test]
-    fn a_load_balancer_has_the_addresses_of_ready_nodes() {
-        let nodes = || [node("1", "True"), node("2", "False")];
-        let ingress = json!([{"ip": "192.0.2.1", "ipMode": "VIP"}]);
-        let with = |service| planned(nodes().into_iter().chain([service]));
-
-        assert_eq!(
-            with(service("web", "LoadBalancer", 80, &Value::Null)),
-            Some(ingress.clone())
-        );
-        assert_eq!(with(service("web", "LoadBalancer", 80, &ingress)), None);
-        assert_eq!(
-            with(service("web", "ClusterIP", 80, &ingress)),
-            Some(Value::Null)
-        );
-        assert_eq!(with(service("web", "ClusterIP", 80, &Value::Null)), None);
-    }
-
-    #[test]
-    fn with_the_local_policy_only_nodes_with_a_pod_are_listed() {
-        let with_pods_on = |nodes: &[&str]| {
-            let mut web = service("web", "LoadBalancer", 80, &Value::Null);
-            web["spec"]["externalTrafficPolicy"] = "Local".into();
-            let endpoints = nodes
-                .iter()
-                .map(|node| json!({"addresses": ["10.0.0.1"], "nodeName": node}));
-            let slice = json!({
-                "kind": "EndpointSlice", "addressType": "IPv4", "endpoints": Vec::from_iter(endpoints),
-                "metadata": {"name": "s", "namespace": "a", "labels": {"kubernetes.io/service-name": "web"}},
-            });
-            planned([node("1", "True"), node("2", "True"), web, slice]).unwrap()
-        };
-
-        assert_eq!(
-            with_pods_on(&["2"]),
-            json!([{"ip": "192.0.2.2", "ipMode": "VIP"}])
-        );
-        assert_eq!(with_pods_on(&["1", "2"]).as_array().unwrap().len(), 2);
-        assert_eq!(with_pods_on(&[]), with_pods_on(&["1", "2"]));
-    }
-
-    #[test]
-    fn the_younger_of_two_services_waits_for_the_port() {
-        let older = |port| service("older", "LoadBalancer", port, &Value::Null);
-        let with = |other| {
-            planned([
-                node("1", "True"),
-                service("web", "LoadBalancer", 80, &Value::Null),
-                other,
-            ])
-        };
-        assert_eq!(with(older(80)), None);
-        assert!(with(older(81)).is_some());
-    }
-
-    #[test]
-    fn a_node_cannot_take_the_address_of_another_from_a_service() {
-        let has = json!([{"ip": "192.0.2.1", "ipMode": "VIP"}]);
-        let web = service("web", "LoadBalancer", 80, &has);
-        let mut twin = node("1", "True");
-        twin["metadata"]["name"] = "twin".into();
-        twin["status"]["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": 80}});
-
-        assert_eq!(
-            planned([node("1", "True"), twin.clone(), web.clone()]),
-            None
-        );
-        assert_eq!(planned([twin, web]), Some(Value::Null));
-    }
-
-    #[test]
-    fn the_owner_of_a_port_keeps_it() {
-        let (none, has) = (Value::Null, json!([{"ip": "192.0.2.1", "ipMode": "VIP"}]));
-        let with = |mut object: Value, pointer: &str, field: &str, value: Value| {
-            object.pointer_mut(pointer).unwrap()[field] = value;
-            object
-        };
-        let proxy = json!({"kontiki/ingress-sockets": "192.0.2.1:80"});
-        let agent = json!({"kubeletEndpoint": {"Port": 80}});
-        let servers = json!({"namespace": "default", "name": "kubernetes"});
-        let container = json!({"name": "c", "ports": [{"containerPort": 1, "hostPort": 80}]});
-        let pod = json!({"nodeName": "1", "containers": [container]});
-        for owner in [
-            with(node("1", "True"), "/metadata", "annotations", proxy.clone()),
-            with(
-                with(node("1", "True"), "/metadata", "annotations", proxy),
-                "/metadata",
-                "name",
-                json!("twin"),
-            ),
-            with(node("1", "True"), "/status", "daemonEndpoints", agent),
-            json!({"kind": "Endpoints", "metadata": servers, "subsets": [{"ports": [{"port": 80}]}]}),
-            json!({"kind": "Pod", "metadata": {"namespace": "b", "name": "p"}, "spec": pod}),
-            service("younger", "LoadBalancer", 80, &has),
-            with(
-                service("younger", "ClusterIP", 80, &none),
-                "/spec",
-                "externalIPs",
-                json!(["192.0.2.1"]),
-            ),
-            with(
-                service("younger", "NodePort", 1, &none),
-                "/spec/ports/0",
-                "nodePort",
-                json!(80),
-            ),
-        ] {
-            let node = (owner["metadata"]["name"] != "1").then(|| node("1", "True"));
-            let objects = |port| {
-                node.clone()
-                    .into_iter()
-                    .chain([owner.clone(), service("web", "LoadBalancer", port, &none)])
-            };
-            assert_eq!(
-                (planned(objects(80)), planned(objects(81))),
-                (None, Some(has.clone())),
-                "{owner}"
-            );
-        }
-
-        assert_eq!(
-            planned([node("1", "False"), service("web", "LoadBalancer", 80, &has)]),
-            None,
-            "without ready nodes"
-        );
-    }
-
-    #[test]
-    fn the_host_port_of_an_ordinary_init_container_keeps_no_service_away() {
-        let init = json!({"name": "i", "ports": [{"containerPort": 1, "hostPort": 80}]});
-        let spec = json!({"nodeName": "1", "containers": [], "initContainers": [init]});
-        let pod = json!({"kind": "Pod", "metadata": {"namespace": "b", "name": "p"}, "spec": spec});
-        let web = service("web", "LoadBalancer", 80, &Value::Null);
-
-        let ingress = planned([node("1", "True"), pod, web]);
-
-        assert_eq!(ingress, Some(json!([{"ip": "192.0.2.1", "ipMode": "VIP"}])));
-    }
-
-    #[test]
-    fn a_service_of_the_same_second_does_not_take_an_address_that_is_being_written() {
-        let at = |name, version: &str| {
-            let mut service = service(name, "LoadBalancer", 80, &Value::Null);
-            service["metadata"]["resourceVersion"] = version.into();
-            service
-        };
-        let address_of_z = |cluster: Cluster| {
-            let service = cluster.services.get(&Key::new("a", "z")).unwrap();
-            pool::address(&[Network::ipv4([192, 0, 2, 8], 31)], &cluster, service).unwrap()
-        };
-        let alone = address_of_z(Cluster::default().with([at("z", "9")]));
-
-        assert_eq!(
-            address_of_z(Cluster::default().with([at("z", "9"), at("a", "10")])),
-            alone
-        );
-    }
-
-    #[test]
-    fn a_pool_gives_each_address_to_one_service() {
-        let balanced = |name, has: &str, wants: &str| {
-            let mut service = service(name, "LoadBalancer", 80, &json!([{"ip": has}]));
-            service["spec"]["loadBalancerIP"] = wants.into();
-            service
-        };
-        let (first, second) = ("192.0.2.8", "192.0.2.9");
-        for (services, expected) in [
-            ([("", ""), ("", ""), ("", "")], [first, second, ""]),
-            (
-                [("", ""), ("", first), ("", "192.0.2.7")],
-                [second, first, ""],
-            ),
-            ([("", first), (first, ""), (first, "")], ["", first, second]),
-            (
-                [(first, second), ("192.0.2.1", ""), ("", second)],
-                [second, first, ""],
-            ),
-        ] {
-            let objects = ["a", "b", "c"]
-                .into_iter()
-                .zip(services)
-                .map(|(name, (has, wants))| balanced(name, has, wants));
-            let (cluster, pool) = (
-                Cluster::default().with(objects),
-                [Network::ipv4([192, 0, 2, 8], 31)],
-            );
-            let addresses = cluster
-                .services
-                .iter()
-                .map(|service| pool::address(&pool, &cluster, service));
-            let addresses = Vec::from_iter(
-                addresses.map(|address| address.map(|ip| ip.to_string()).unwrap_or_default()),
-            );
-            assert_eq!(addresses, expected, "{services:?}");
-        }
-    }
-}
+mod tests;

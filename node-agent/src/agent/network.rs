@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use futures::future::OptionFuture;
+use futures::future::{Either, OptionFuture};
 use k8s_openapi::api::core::v1::Node;
 use kontiki_rules::parts::{Disabled, Part};
 use tokio::sync::{mpsc, watch};
@@ -21,11 +21,13 @@ use crate::network::desired::Desired;
 use crate::network::dns::server::DnsListener;
 use crate::network::host::Damage;
 use crate::network::ingress::driver::{self as ingress, gateways};
+use crate::network::owners::NodeOwners;
 use crate::network::routes::driver::Outcome;
 use crate::network::routes::{self, Family, Networks};
 use crate::network::services::driver::Services;
 use crate::network::services::host_ports::PodPorts;
 use crate::network::services::kernel::ServiceRules;
+use crate::network::services::node_ports::NodePorts;
 use crate::network::services::router::Router;
 use crate::network::services::routes::NodeView;
 use crate::network::siblings::Siblings;
@@ -68,20 +70,28 @@ impl Network<'_> {
             runtime.health().clone(),
         );
         let dns = self.listen_for_dns(&desired);
-        let router = self.router(dns.as_ref(), desired.clone());
+        let is_alone = config.address_for_pods.is_none();
+        let owners = Arc::new(NodeOwners::new(self.node, is_alone));
+        let router = self.router(dns.as_ref(), desired.clone(), owners.clone());
 
         // Each driver holds a token until the data plane has its first state.
         let starting = TaskTracker::new();
         let has_ingress = !self.disabled.contains(Part::Ingress);
-        let ingresses = ingress::serve(
-            client(),
-            config,
-            self.node,
-            services,
-            &desired,
-            self.recorder.clone(),
-            has_ingress.then(|| starting.token()),
-        );
+        let proxy = [config.ingress_http, config.ingress_https].into_iter();
+        let proxy: Vec<_> = proxy.flatten().filter(|_| has_ingress).collect();
+        let ingresses = if proxy.is_empty() {
+            Either::Left(ingress::withdraw(client(), self.node))
+        } else {
+            Either::Right(ingress::serve(
+                client(),
+                config,
+                services,
+                &desired,
+                &owners,
+                self.recorder.clone(),
+                starting.token(),
+            ))
+        };
         let gateways = runtime.gateway().filter(|_| has_ingress).map(|address| {
             services
                 .gateways
@@ -128,6 +138,7 @@ impl Network<'_> {
             ),
             Box::pin(supervisor.run(runtime, config, &complete)),
             Box::pin(ingresses),
+            Box::pin(owners.keep(client(), &config.node_name, &proxy)),
             OptionFuture::from(gateways),
             OptionFuture::from(dns),
             OptionFuture::from(routes),
@@ -159,7 +170,12 @@ impl Network<'_> {
         Some(listener)
     }
 
-    fn router(&self, dns: Option<&DnsListener>, desired: Arc<Desired>) -> Router {
+    fn router(
+        &self,
+        dns: Option<&DnsListener>,
+        desired: Arc<Desired>,
+        owners: Arc<NodeOwners>,
+    ) -> Router {
         let config = &self.agent.config;
         let view = NodeView {
             name: config.node_name.clone(),
@@ -180,13 +196,15 @@ impl Network<'_> {
             rules = rules.for_any_interface();
         }
 
+        let siblings = Siblings(config.address_for_pods);
+        let ports = NodePorts::for_this_process(siblings, view.address, owners);
         Router::new(
             view,
             self.node,
             rules,
             self.recorder.clone(),
             &config.run_dir,
-            Siblings(config.address_for_pods),
+            ports,
             desired,
         )
     }

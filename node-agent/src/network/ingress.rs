@@ -15,6 +15,7 @@ mod external_auth;
 mod forwarding;
 pub(crate) mod gateway;
 mod host;
+pub(crate) mod ownership;
 pub(crate) mod passwords;
 pub(crate) mod path;
 pub(crate) mod request_lines;

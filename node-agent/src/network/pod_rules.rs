@@ -76,6 +76,7 @@ impl PodRules {
     pub async fn disconnect(&self, uid: &str) {
         self.set_ports(HostPorts {
             owner: owner(uid),
+            namespace: String::new(),
             pod: None,
             routes: BTreeMap::new(),
         })
@@ -102,8 +103,15 @@ impl PodRules {
             .collect();
         if !routes.is_empty() {
             let owner = owner(&pod.uid().unwrap_or_default());
+            let namespace = pod.namespace().unwrap_or_default();
             let pod = Some(pod.object_ref(&()));
-            self.set_ports(HostPorts { owner, pod, routes }).await;
+            self.set_ports(HostPorts {
+                owner,
+                namespace,
+                pod,
+                routes,
+            })
+            .await;
         }
     }
 }

@@ -14,21 +14,23 @@ pub mod host_ports;
 pub mod kernel;
 mod load_balancer;
 pub(crate) mod machines;
-mod node_ports;
+pub(crate) mod node_ports;
 pub(crate) mod objects;
 pub(crate) mod router;
 pub mod routes;
 pub mod table;
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
+use kontiki_rules::owners::Port;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use endpoints::is_private;
+pub use kontiki_rules::network::Protocol;
 
 /// Namespace and name of a Service.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ServiceName {
     pub namespace: String,
     pub name: String,
@@ -37,24 +39,6 @@ pub struct ServiceName {
 impl fmt::Display for ServiceName {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}/{}", self.namespace, self.name)
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Protocol {
-    Tcp,
-    Udp,
-    Sctp,
-}
-
-impl Protocol {
-    /// Kubernetes' name; TCP if there is none.
-    pub fn parse(text: Option<&str>) -> Self {
-        match text {
-            Some("UDP") => Self::Udp,
-            Some("SCTP") => Self::Sctp,
-            _ => Self::Tcp,
-        }
     }
 }
 
@@ -77,14 +61,19 @@ pub struct Frontend {
     pub port: u16,
 }
 
+impl From<&Frontend> for Port {
+    fn from(frontend: &Frontend) -> Self {
+        Self {
+            protocol: frontend.protocol,
+            number: frontend.port,
+            address: frontend.address,
+        }
+    }
+}
+
 impl fmt::Display for Frontend {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let protocol = format!("{:?}", self.protocol).to_uppercase();
-        write!(
-            formatter,
-            "{}/{protocol}",
-            SocketAddr::new(self.address, self.port)
-        )
+        Port::from(self).fmt(formatter)
     }
 }
 

@@ -24,6 +24,23 @@ pub fn hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
         .filter(|host| !host.is_empty())
 }
 
+/// Stands for all hosts that nobody names, as in nginx.
+pub const CATCH_ALL: &str = "_";
+
+/// Whether the Ingress is meant for requests to any host.
+pub fn is_catch_all(ingress: &Ingress) -> bool {
+    ingress.spec.as_ref().is_some_and(|spec| {
+        let rules = spec.rules.as_deref().unwrap_or_default();
+        let mut named = rules.iter().map(|rule| rule.host.as_deref());
+        rules.is_empty() || named.any(|host| host.is_none_or(str::is_empty))
+    })
+}
+
+/// The [`hosts`], and [`CATCH_ALL`] if the Ingress is one.
+pub fn claimed_hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
+    hosts(ingress).chain(is_catch_all(ingress).then_some(CATCH_ALL))
+}
+
 /// The oldest first.
 pub fn by_age<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Vec<&'a Ingress> {
     let mut ingresses: Vec<&Ingress> = ingresses.into_iter().collect();
@@ -64,7 +81,7 @@ impl HostOwners {
 
         for ingress in by_age(ingresses) {
             let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
-            for host in hosts(ingress) {
+            for host in claimed_hosts(ingress) {
                 if all.is_shared(host) || all.owners.contains_key(host) {
                     continue;
                 }
@@ -108,7 +125,7 @@ impl HostOwners {
         self.may_serve(namespace, host) && (self.owners.contains_key(host) || !covers_others())
     }
 
-    fn is_shared(&self, host: &str) -> bool {
+    pub fn is_shared(&self, host: &str) -> bool {
         !self.shared.is_empty()
             && ["*", host, &wildcard(host)]
                 .iter()
@@ -117,7 +134,7 @@ impl HostOwners {
 }
 
 /// The wildcard that covers a host. That of a wildcard is itself.
-fn wildcard(host: &str) -> String {
+pub fn wildcard(host: &str) -> String {
     format!(
         "*.{}",
         host.split_once('.').map_or("", |(_, parent)| parent)

@@ -18,6 +18,10 @@ pub const SERVICE_SOURCES_MAX: usize = 50_000;
 /// Ports of a node's own addresses that one Service or pod may have. Each takes a descriptor. More
 /// are not served.
 pub const HELD_PORTS_MAX: usize = 1000;
+/// How long a port, an address or a host stays with its owner after the last use.
+pub const OWNER_GRACE_MINUTES: u32 = 10;
+/// Bytes of the table of owners in a Node. Further entries are known only to the running agent.
+pub const PUBLISHED_OWNERS_MAX: usize = 32 << 10;
 
 /// `tls` entries of an Ingress. Every node polls the Secret of each. Further ones are ignored.
 pub const INGRESS_CERTIFICATES_MAX: usize = 1000;

@@ -1,7 +1,7 @@
 //! Without a pool, a load balancer gets the addresses of the nodes on which all its ports are free.
 //!
-//! Agents trust the result: after a restart, they give a Service its ports before anything else can
-//! take them.
+//! The agents have the last word. One that refuses a port enters the owner in its table, and the
+//! Service then loses that node's address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,31 +10,32 @@ use k8s_openapi::api::core::v1::{Node, NodeAddress, Service};
 use kontiki_informers::cache::Index;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
-use kontiki_rules::ingress::{SOCKETS_ANNOTATION, sockets};
 use kontiki_rules::keywords::{Keyword, NodeAddressType};
 use kontiki_rules::load_balancer::PEER_PORT;
+use kontiki_rules::network::Protocol;
+use kontiki_rules::owners::{Owner, Port, how_to_release};
 
-use super::{age, ingress, local_nodes, nodes, requested};
+use super::{age, ingress, local_nodes, nodes, owners, requested};
 use crate::cluster::Cluster;
 use crate::cluster::services::{host_ports, is_ours, protocol};
 use crate::pods;
-
-const OF_NODES: &str =
-    "one of the ports belongs to the Ingress proxy, a node agent, a hostPort or an externalIP";
 
 /// Number and protocol.
 type Ports<'a> = BTreeSet<(i32, &'a str)>;
 
 /// The addresses that a Service should have, or why it has to wait.
-pub(super) fn addresses(
-    cluster: &Cluster,
-    service: &Service,
-) -> Result<BTreeSet<String>, &'static str> {
+pub(super) fn addresses(cluster: &Cluster, service: &Service) -> Result<BTreeSet<String>, String> {
     let wanted = ports(service);
     let current = ingress(service);
     if server_ports(cluster).any(|port| wanted.contains(&(port, "TCP"))) {
-        return Err("one of the ports belongs to the servers");
+        return Err("one of the ports belongs to the servers".into());
     }
+
+    let claimant = Owner::Namespace(service.namespace().to_owned());
+    let is_owner = nodes(cluster).any(|node| {
+        let owners = owners(node);
+        ports_on(node, &wanted).any(|port| owners.has(port, &claimant))
+    });
 
     let mut taken = BTreeSet::new();
     for other in cluster
@@ -49,12 +50,14 @@ pub(super) fn addresses(
             .flatten()
             .filter_map(|port| Some((port.node_port?, protocol(&port.protocol))));
         if current.is_empty() && node_ports.any(|port| wanted.contains(&port)) {
-            return Err("one of the ports is a node port of another Service");
+            return Err("one of the ports is a node port of another Service".into());
         }
 
         if (is_ours(other) || spec.external_ips.is_some()) && !ports(other).is_disjoint(&wanted) {
-            if is_ours(other) && rank(other) < rank(service) {
-                return Err("another Service has one of the ports");
+            // Whoever has waited while the owner was away does not go first.
+            let is_outranked = is_owner && other.namespace() != service.namespace();
+            if is_ours(other) && rank(other) < rank(service) && !is_outranked {
+                return Err("another Service has one of the ports".into());
             }
             taken.extend(spec.external_ips.iter().flatten().map(String::as_str));
         }
@@ -69,15 +72,17 @@ pub(super) fn addresses(
         .filter_map(|pod| pods::node_name(pod))
         .collect();
     // By address, because several nodes may be on one machine.
-    let listens = |node: &Node| own_ports(node).any(|port| wanted.contains(&(port, "TCP")));
     let mut vacant = BTreeSet::new();
+    let mut owned = None;
     for node in cluster.nodes.iter() {
-        if !listens(node) {
+        let rival = rival(node, &wanted, &claimant);
+        if rival.is_none() {
             vacant.extend(served_at(node));
         }
-        if listens(node) || with_pods.contains(node.name()) {
+        if rival.is_some() || with_pods.contains(node.name()) {
             taken.extend(served_at(node));
         }
+        owned = owned.or(rival);
     }
 
     let is_requested = |address: &&str| requested(service).is_none_or(|wanted| wanted == *address);
@@ -108,12 +113,17 @@ pub(super) fn addresses(
         .collect();
 
     match (has_candidate, requested(service)) {
-        (true, _) if free.is_empty() => Err(OF_NODES),
+        (true, _) if free.is_empty() => Err(match owned {
+            Some(owner @ Owner::Kontiki) => format!("one of the ports belongs to {owner}"),
+            Some(owner) => format!("one of the ports belongs to {owner}; {}", how_to_release()),
+            None => "one of the ports belongs to a hostPort or an externalIP".into(),
+        }),
         (true, _) => Ok(free),
         // The addresses mark who has the ports, so they stay until a node is ready again.
         (false, None) => Ok(current),
         (false, Some(_)) => Err(
-            "no ready node has spec.loadBalancerIP, and the servers have no --load-balancer-pool",
+            "no ready node has spec.loadBalancerIP, and the servers have no --load-balancer-pool"
+                .into(),
         ),
     }
 }
@@ -150,16 +160,29 @@ fn server_ports(cluster: &Cluster) -> impl Iterator<Item = i32> {
         .chain([PEER_PORT.into()])
 }
 
-/// Where the node's agent and its Ingress proxy listen.
-fn own_ports(node: &Node) -> impl Iterator<Item = i32> {
+/// Who has one of the ports, by the node's table of owners.
+fn rival(node: &Node, wanted: &Ports<'_>, claimant: &Owner) -> Option<Owner> {
     let agent = node
         .status
         .iter()
         .filter_map(|status| status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref());
-    let proxy = sockets(node.annotation(SOCKETS_ANNOTATION).unwrap_or_default());
-    proxy
-        .map(|socket| socket.port().into())
-        .chain(agent.map(|agent| agent.port))
+    let mut owners = owners(node);
+    owners.reserve(agent.filter_map(|agent| agent.port.try_into().ok()));
+
+    ports_on(node, wanted).find_map(|port| owners.rival(port, claimant).cloned())
+}
+
+fn ports_on(node: &Node, wanted: &Ports<'_>) -> impl Iterator<Item = Port> {
+    let addresses = served_at(node).filter_map(|text| text.parse().ok());
+    addresses.flat_map(move |address| {
+        wanted.iter().filter_map(move |&(number, protocol)| {
+            Some(Port {
+                protocol: Protocol::parse(Some(protocol)),
+                number: number.try_into().ok()?,
+                address,
+            })
+        })
+    })
 }
 
 /// A node of `kontiki dev` serves load balancers on loopback, which it lists as its `ExternalIP`.

@@ -11,20 +11,22 @@ use kontiki_informers::resource::Key;
 use kontiki_rules::annotations::LINK;
 use kontiki_rules::kubelet::is_kubelet;
 use kontiki_rules::network::Network;
+use kontiki_rules::owners::{Name, how_to_release};
 use sha2::{Digest as _, Sha256};
 
-use super::{age, ingress, local_nodes, nodes, requested};
+use super::{age, ingress, local_nodes, nodes, owners, requested};
 use crate::cluster::Cluster;
 
 /// Assigns addresses to all Services, so that concurrent reconciles agree, and returns that of one.
 ///
 /// Services keep what they have. Then requests are granted, and then the rest is handed out, each
-/// time oldest first.
+/// time oldest first. An address that a namespace has had goes only to that namespace, until the
+/// nodes have forgotten it.
 pub(crate) fn address(
     pool: &[Network],
     cluster: &Cluster,
     service: &Service,
-) -> Result<IpAddr, &'static str> {
+) -> Result<IpAddr, String> {
     let mut waiting: Vec<&Service> = cluster
         .services
         .by(&Index::Balanced)
@@ -32,42 +34,76 @@ pub(crate) fn address(
         .collect();
     waiting.sort_by_key(|other| age(other));
 
-    let mut owners: BTreeMap<IpAddr, &str> = BTreeMap::new();
+    let is_pooled = |address: &IpAddr| pool.iter().any(|network| network.contains(*address));
     let current = |service: &Service| {
-        ingress(service)
-            .pop_first()
-            .filter(|has| requested(service).is_none_or(|ip| ip == has))
+        let has = ingress(service).pop_first();
+        let has = has.filter(|has| requested(service).is_none_or(|ip| ip == has));
+        has?.parse().ok().filter(is_pooled)
     };
-    let request = |service: &Service| requested(service).map(str::to_owned);
-    for claim in [current, request] {
-        waiting.retain(|other| {
-            let address = claim(other).and_then(|text| text.parse().ok());
-            let address =
-                address.filter(|address| pool.iter().any(|network| network.contains(*address)));
-            address.is_none_or(|address| {
-                *owners.entry(address).or_insert(Service::uid(other)) != other.uid()
-            })
-        });
-    }
-    if let Some((address, _)) = owners.iter().find(|(_, owner)| **owner == service.uid()) {
+    let mut holders: BTreeMap<IpAddr, &str> = BTreeMap::new();
+    waiting.retain(|other| {
+        let holder = current(other).map(|has| *holders.entry(has).or_insert(other.uid()));
+        holder != Some(other.uid())
+    });
+    if let Some((address, _)) = holders.iter().find(|(_, holder)| **holder == service.uid()) {
         return Ok(*address);
     }
 
     // Times have whole seconds. A newcomer must not come before a Service whose address is still
     // being written.
-    waiting.sort_by_key(|other| (age(other).0, other.resource_version_number()));
-    let position = waiting
-        .iter()
-        .filter(|other| requested(other).is_none())
-        .position(|other| other.uid() == service.uid());
-    let position = position.ok_or("spec.loadBalancerIP is in use, or not in the pool")?;
-
-    let all = pool
+    waiting.sort_by_key(|other| {
+        let is_indifferent = requested(other).is_none();
+        (
+            is_indifferent,
+            age(other).0,
+            other.resource_version_number(),
+        )
+    });
+    let mut reserved = reserved(cluster);
+    reserved.retain(|address, _| is_pooled(address));
+    let mut all = pool
         .iter()
         .flat_map(|network| (0..network.size()).map(|offset| network.nth(offset)));
-    all.filter(|address| !owners.contains_key(address))
-        .nth(position)
-        .ok_or("all addresses of the pool are in use")
+
+    for other in waiting {
+        let is_free = |address: &IpAddr| {
+            let owner = reserved.get(address);
+            !holders.contains_key(address) && owner.is_none_or(|it| it == other.namespace())
+        };
+        let address = match requested(other) {
+            Some(text) => text.parse().ok().filter(is_pooled).filter(is_free),
+            // What the namespace has had comes first, since its clients may still know it.
+            None => reserved.keys().copied().chain(&mut all).find(is_free),
+        };
+
+        match address {
+            Some(address) if other.uid() == service.uid() => return Ok(address),
+            Some(address) => drop(holders.insert(address, other.uid())),
+            None => {}
+        }
+    }
+
+    let why = match requested(service) {
+        Some(_) => "spec.loadBalancerIP is in use, or not in the pool",
+        None => "all addresses of the pool are in use",
+    };
+    if reserved.keys().all(|it| holders.contains_key(it)) {
+        return Err(why.to_owned());
+    }
+    Err(format!("{why}; {}", how_to_release()))
+}
+
+/// The addresses in the nodes' tables of owners, each with its namespace.
+fn reserved(cluster: &Cluster) -> BTreeMap<IpAddr, String> {
+    let mut reserved = BTreeMap::new();
+    for node in nodes(cluster) {
+        for (name, namespace) in owners(node).names() {
+            if let Name::Address(address) = name {
+                reserved.insert(*address, namespace.to_owned());
+            }
+        }
+    }
+    reserved
 }
 
 /// The nodes that can take the traffic of a Service. Each Service has its own order, which spreads

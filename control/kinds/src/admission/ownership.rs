@@ -4,17 +4,20 @@
 //! The decision depends on all other objects of the kind. So this is no [`Plugin`](super::Plugin):
 //! it runs when the write commits, under the same fence as allocation. Claims that an object
 //! already has are never checked again, so one that was stored with a conflict can still be changed
-//! and deleted.
+//! and deleted. What objects do not show, the nodes' tables of [`Owners`] do.
 
 mod ingresses;
+mod node_ports;
 mod services;
 
+use kontiki_rules::keywords::{ConditionStatus, Keyword, NodeConditionType};
+use kontiki_rules::owners::Owners;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
 use super::{Attributes, View};
-use crate::catalog::Ranges;
+use crate::catalog::{Claim, Ranges};
 
 const NETWORKING: &str = "networking.k8s.io";
 
@@ -35,8 +38,11 @@ pub fn reads(write: &Attributes<'_>, object: &Value) -> &'static [(&'static str,
     if write.is(NETWORKING, "ingresses")
         && (is_changed("/spec") || is_changed("/metadata/annotations"))
     {
-        &[(NETWORKING, "ingressclasses")]
-    } else if write.is("", "services") && is_changed("/spec") && has_addresses() {
+        &[(NETWORKING, "ingressclasses"), ("", "nodes")]
+    } else if write.is("", "services")
+        && is_changed("/spec")
+        && (has_addresses() || !node_ports::added(write, object).is_empty())
+    {
         &[
             ("", "nodes"),
             ("", "namespaces"),
@@ -62,10 +68,30 @@ pub fn check(
 
     let refusal = if write.is("", "services") {
         services::refusal(write, object, view, ranges)
+            .or_else(|| node_ports::refusal(write, object, view))
     } else {
         ingresses::refusal(write, object, view)
     };
     refusal.map_or(Ok(()), |why| Err(write.forbidden(&why)))
+}
+
+fn owners(node: core_v1::Node<'_>) -> Owners {
+    Owners::of(|key| node.metadata().annotations().get(key))
+}
+
+/// The tables that have one of these addresses or hosts. That of a node which is not ready does not
+/// count, because nobody ages it.
+fn tables_with(names: &[Claim], view: &dyn View) -> Vec<Owners> {
+    let is_ready = |node: &core_v1::Node<'_>| {
+        node.status().conditions().iter().any(|condition| {
+            NodeConditionType::Ready.is(condition.type_())
+                && ConditionStatus::True.is(condition.status())
+        })
+    };
+
+    let nodes = view.holders("", "nodes", names);
+    let nodes = nodes.iter().map(core_v1::Node::of);
+    nodes.filter(is_ready).map(owners).collect()
 }
 
 #[cfg(test)]

@@ -6,8 +6,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use kontiki_rules::ingress::wildcard;
 use kontiki_rules::network::Network;
 use parking_lot::Mutex;
 
@@ -15,7 +17,8 @@ use parking_lot::Mutex;
 pub enum Claim {
     ClusterIp(IpAddr),
     NodePort(i64),
-    /// One of a Service's `externalIPs`, or an address of its load balancer.
+    /// One of a Service's `externalIPs`, or an address of its load balancer. A Node claims those
+    /// in its table of owners, and likewise the ports and hosts.
     ExternalAddress(IpAddr),
     /// A port of a Service that has external addresses, or is to get them.
     ExternalPort(i64),
@@ -27,6 +30,12 @@ pub enum Claim {
     Below(Box<str>),
     /// `namespace/name` of a Secret that nodes read because of this object.
     Secret(Box<str>),
+}
+
+impl Claim {
+    pub fn of_host(host: &str) -> [Self; 2] {
+        [Self::Host(host.into()), Self::Below(wildcard(host).into())]
+    }
 }
 
 /// The claims of all objects of a kind. A holder is an object's `namespace/name`, or its name.
@@ -89,6 +98,17 @@ impl Claims {
                 Claim::ClusterIp(address) => Some((*address, holder)),
                 _ => None,
             })
+    }
+
+    /// The [`Claim::ExternalPort`]s in a range, each once.
+    pub fn external_ports(&self, range: &RangeInclusive<u16>) -> Vec<Claim> {
+        let last = Claim::ExternalPort((*range.end()).into());
+        let all = self.starting_at(Claim::ExternalPort((*range.start()).into()));
+        let mut ports: Vec<Claim> = all
+            .map_while(|(claim, _)| (*claim <= last).then(|| claim.clone()))
+            .collect();
+        ports.dedup();
+        ports
     }
 
     /// The lowest address of a node in this network.

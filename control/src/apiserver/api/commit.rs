@@ -322,6 +322,13 @@ impl Api {
             // An update may keep what the object already holds.
             let own = write.old.map(|_| key.cache_key());
             let cluster_ips = self.cluster_ips(write);
+            if write.is("", "services") {
+                // A `hostPort` may lie in the range of node ports.
+                let nodes = self.cache(core_kind("nodes"));
+                let held =
+                    nodes.indexed(|it: &Claims| it.external_ports(&self.ranges().node_ports));
+                reserved.claims.set("#nodes", held);
+            }
             cache.indexed(|stored: &Claims| {
                 let taken = Taken {
                     stored,

@@ -113,7 +113,7 @@ impl Certificates {
     }
 }
 
-fn entries(ingress: &Ingress) -> impl Iterator<Item = &IngressTLS> {
+pub(super) fn entries(ingress: &Ingress) -> impl Iterator<Item = &IngressTLS> {
     ingress
         .spec
         .iter()
@@ -153,7 +153,7 @@ fn owner(certificate: &CertifiedKey) -> Owner {
 }
 
 /// The host names in a certificate.
-fn names(certificate: &CertifiedKey) -> Vec<String> {
+pub(super) fn names(certificate: &CertifiedKey) -> Vec<String> {
     owner(certificate).dns_names
 }
 

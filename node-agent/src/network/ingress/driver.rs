@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::stream::{self, Stream, StreamExt as _};
-use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kontiki_rules::ingress::{
     Access, HostOwners, OwnClasses, SHARED_HOSTS_ANNOTATION, hosts, shared_hosts,
 };
 use kontiki_rules::network::limits::INGRESS_CERTIFICATES_MAX;
+use kontiki_rules::owners::{Owners, Use, how_to_release};
 use kube::runtime::reflector::{self, Store, reflector};
 use kube::runtime::watcher;
 use kube::{Client, Resource, ResourceExt as _};
@@ -29,13 +29,16 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use self::secrets::{SecretPoller, Secrets};
 use self::sockets::Sockets;
+pub(crate) use self::sockets::withdraw;
 use super::certificates::{parse, secret_names};
+use super::ownership;
 use super::table::Table;
 use crate::client::recorder::Recorder;
 use crate::client::watch::{Events, Kind, watch_all};
 use crate::config::AgentConfig;
 use crate::limits::SERVICE_EVENTS_AT_ONCE;
 use crate::network::desired::{Desired, Group, Name};
+use crate::network::owners::NodeOwners;
 use crate::network::problems::{Problem, Problems};
 use crate::network::services::driver::Services;
 use crate::supervision::{Panic, build_without_culprits, essential};
@@ -60,23 +63,16 @@ impl Served {
     }
 }
 
-/// Returns only if the proxy is switched off. `starting` is dropped once the data plane has been
-/// given all that it needs.
+/// Never returns. `starting` is dropped once the data plane has been given all that it needs.
 pub(crate) async fn serve(
     client: Client,
     config: &AgentConfig,
-    node: &Node,
     services: &Services,
     desired: &Desired,
+    table: &NodeOwners,
     recorder: Recorder,
-    starting: Option<TaskTrackerToken>,
+    starting: TaskTrackerToken,
 ) {
-    let has_ports = config.ingress_http.or(config.ingress_https).is_some();
-    let Some(starting) = starting.filter(|_| has_ports) else {
-        // An earlier run may have left its sockets in the Node.
-        return sockets::withdraw(&client, node).await;
-    };
-
     // Earlier, requests would get an error, and the proxy could take the port of a load balancer.
     services.ports_are_held().await;
 
@@ -84,11 +80,16 @@ pub(crate) async fn serve(
     let fetching = TaskTracker::new();
     let poller = |group| SecretPoller::new(client.clone(), desired, group, fetching.token());
     let problems = || Problems::new(recorder.clone());
-    let certificates =
-        keep_certificates(poller(Group::Certificates), served.subscribe(), problems());
+    let certified = watch::Sender::default();
+    let certificates = keep_certificates(
+        poller(Group::Certificates),
+        served.subscribe(),
+        &certified,
+        problems(),
+    );
     let passwords = passwords::keep(poller(Group::Passwords), served.subscribe(), problems());
 
-    let sockets = Sockets::new(client.clone(), config, desired, recorder.clone());
+    let sockets = Sockets::new(client.clone(), config, desired, table, recorder.clone());
     let opening = async {
         // A client of a restarted agent must get neither the fallback certificate nor a refusal.
         fetching.close();
@@ -96,7 +97,14 @@ pub(crate) async fn serve(
         sockets.keep_open(served.subscribe(), starting).await;
     };
 
-    let following = follow(client.clone(), &served, desired, problems());
+    let following = follow(
+        client.clone(),
+        &served,
+        desired,
+        table,
+        certified.subscribe(),
+        problems(),
+    );
     tokio::join!(
         essential("Ingresses", following),
         certificates,
@@ -109,10 +117,17 @@ pub(crate) async fn serve(
 async fn keep_certificates(
     poller: SecretPoller<'_>,
     served: watch::Receiver<Arc<Served>>,
+    certified: &watch::Sender<Vec<Use>>,
     mut problems: Problems,
 ) {
     let names = |served: &Served| secret_names(served.ingresses.iter().map(|ingress| &**ingress));
     let report = |served: &Served, secrets: &Secrets<CertifiedKey>| {
+        let ingresses = served.ingresses.iter().map(|ingress| &**ingress);
+        let uses = ownership::certified(ingresses, |name| Some(&secrets.known.get(name)?.content));
+        if uses != *certified.borrow() {
+            certified.send_replace(uses);
+        }
+
         served.report(&mut problems, |ingress| {
             let unusable = secret_names([ingress]).into_iter().filter_map(|name| {
                 // An absent one is normal: an issuer such as cert-manager creates it later.
@@ -134,6 +149,8 @@ async fn follow(
     client: Client,
     served: &watch::Sender<Arc<Served>>,
     desired: &Desired,
+    table: &NodeOwners,
+    mut certified: watch::Receiver<Vec<Use>>,
     mut problems: Problems,
 ) {
     let (ingresses, ingress_changes) =
@@ -144,7 +161,17 @@ async fn follow(
         stream::select(ingress_changes, class_changes).ready_chunks(SERVICE_EVENTS_AT_ONCE);
     let mut changes = std::pin::pin!(changes);
 
-    while changes.next().await.is_some() {
+    let mut edits = table.subscribe();
+    let mut placeholders = Vec::new();
+    loop {
+        tokio::select! {
+            Some(_) = changes.next() => {}
+            _ = certified.changed() => {}
+            _ = edits.changed() => if table.read(Owners::placeholders) == placeholders {
+                continue;
+            },
+        }
+
         // After a restart, half of the lists would look as if the Ingresses were gone.
         if !is_complete(&ingresses) || !is_complete(&classes) {
             continue;
@@ -159,8 +186,14 @@ async fn follow(
             .filter(|ingress| own_classes.serve(ingress))
             .collect();
 
+        let all = own.iter().map(|ingress| &**ingress);
+        let uses = ownership::uses(all, shared_hosts(classes()), &certified.borrow());
+        table.edit(|owners| owners.set_hosts(&uses));
+        placeholders = table.read(Owners::placeholders);
+
         let build = |ingresses: &[Arc<Ingress>]| {
             let all = ingresses.iter().map(|ingress| &**ingress);
+            let all = placeholders.iter().chain(all);
             let owners = HostOwners::new(all.clone(), shared_hosts(classes()));
             // An Ingress that causes a panic must never reach the data plane.
             drop(Table::new(all, &owners));
@@ -184,7 +217,9 @@ async fn follow(
         problems.retain(|uid| uids.contains(uid));
 
         desired.set(Group::IngressClasses, all_classes.iter().map(with_name));
-        desired.set(Group::Ingresses, now.ingresses.iter().map(with_name));
+        let reserved: Vec<_> = placeholders.iter().cloned().map(Arc::new).collect();
+        let all = reserved.iter().chain(&now.ingresses);
+        desired.set(Group::Ingresses, all.map(with_name));
         served.send_replace(Arc::new(now));
     }
 }
@@ -199,7 +234,7 @@ fn problems_of(ingress: &Ingress, owners: &HostOwners) -> Vec<Problem> {
     let lost = hosts(ingress).find(|host| !owners.may_serve(&namespace, host)).map(|host| {
         Problem::conflict(format!(
             "the host {host} belongs to another namespace; an administrator can list it in the annotation \
-             {SHARED_HOSTS_ANNOTATION} of the IngressClass"
+             {SHARED_HOSTS_ANNOTATION} of the IngressClass; {}", how_to_release()
         ))
     });
 

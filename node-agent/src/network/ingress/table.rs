@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
 use kontiki_rules::ingress::{
-    HostOwners, Settings, by_age, has_regex_paths, hosts, path_pattern, path_text, paths,
+    CATCH_ALL, HostOwners, Settings, by_age, has_regex_paths, hosts, is_catch_all, path_pattern,
+    path_text, paths,
 };
 use kube::ResourceExt as _;
 use percent_encoding::percent_decode_str;
@@ -75,7 +76,7 @@ impl Table {
             for host in hosts(ingress) {
                 table.rules(Some(host)).owner = owners.owner(host).map(str::to_owned);
             }
-            table.add(ingress, |host| {
+            table.add(ingress, owners, |host| {
                 regex_hosts.contains(&(&ingress.metadata.namespace, host))
             });
         }
@@ -89,7 +90,12 @@ impl Table {
         table
     }
 
-    fn add<'a>(&mut self, ingress: &'a Ingress, has_regex: impl Fn(Option<&'a str>) -> bool) {
+    fn add<'a>(
+        &mut self,
+        ingress: &'a Ingress,
+        owners: &HostOwners,
+        has_regex: impl Fn(Option<&'a str>) -> bool,
+    ) {
         let Some(spec) = &ingress.spec else { return };
         let namespace = ingress.namespace().unwrap_or_default();
 
@@ -121,8 +127,12 @@ impl Table {
         let named = || spec.rules.iter().flatten().map(|rule| rule.host.as_deref());
         if let Some(default) = &spec.default_backend {
             // Requests that match no rule at all go to the oldest default backend, whatever their
-            // host is.
-            for host in named().chain([None]).collect::<HashSet<_>>() {
+            // host is, unless another namespace has asked for them.
+            let is_for_all = is_catch_all(ingress) || owners.may_serve(&namespace, CATCH_ALL);
+            for host in named()
+                .chain(is_for_all.then_some(None))
+                .collect::<HashSet<_>>()
+            {
                 self.rules(host)
                     .defaults
                     .push(rule("/", Comparison::Prefix(Vec::new()), default));

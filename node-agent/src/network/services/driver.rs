@@ -134,6 +134,7 @@ impl Services {
         let mut gateways = self.gateways.subscribe();
         router.set_gateways(gateways.borrow().clone());
 
+        let mut owners = router.owners().subscribe();
         let mut nodes = Nodes::default();
         let mut knows_pods = false;
         loop {
@@ -154,6 +155,7 @@ impl Services {
                 Ok(()) = damage.rules.changed() => router.forget_rules(),
                 Some(node) = node.next() => router.set_node(&node),
                 _ = gateways.changed() => router.set_gateways(gateways.borrow().clone()),
+                _ = owners.changed() => router.retry_freed_ports(),
                 () = nodes.changed() => {}
                 () = tokio::time::sleep(SERVICE_RULES_RETRY), if router.must_retry() => {}
             }

@@ -21,6 +21,7 @@ pub enum PodPorts {
 #[derive(Clone, Debug)]
 pub struct HostPorts {
     pub(crate) owner: ServiceName,
+    pub(crate) namespace: String,
     pub(crate) pod: Option<ObjectReference>,
     pub(crate) routes: BTreeMap<Frontend, Route>,
 }

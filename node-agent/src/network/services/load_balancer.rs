@@ -32,6 +32,14 @@ pub(crate) fn uses_node_addresses(service: &Service) -> bool {
         && announcement(service).is_none()
 }
 
+/// The `externalIPs`, and the address from the pool.
+pub(crate) fn own_addresses(service: &Service) -> BTreeSet<IpAddr> {
+    let chosen = service.spec.iter().flat_map(|spec| &spec.external_ips);
+    let chosen = chosen.flatten().filter_map(|text| text.parse().ok());
+    let pooled = addresses(service).filter(|_| announcement(service).is_some());
+    chosen.chain(pooled).collect()
+}
+
 /// The address for which the node answers ARP.
 pub(crate) fn announced(service: &Service, node: &str) -> Option<IpAddr> {
     announcement(service)

@@ -3,27 +3,39 @@
 //! The kernel leads connections to a Service before it looks for a program that listens. So a
 //! Service could take the port of SSH or of the API server. The agent therefore listens on the port
 //! itself: if another program has it, the Service does not get it, and programs that start later
-//! are told that the port is taken.
+//! are told that the port is taken. A port that is free may still be another's, which the table of
+//! [`owners`] says.
 //!
 //! A program may listen on a single address, as systemd-resolved does on 127.0.0.53. A port of all
 //! addresses is then served on the node's own address alone.
+
+mod allocated;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use kontiki_rules::network::Family;
 use kontiki_rules::network::limits::HELD_PORTS_MAX;
+use kontiki_rules::owners::{self, Port, how_to_release};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
 use rustix::process::{Resource, getrlimit};
 
+use self::allocated::{Allocated, is_node_port};
 use super::routes::{Owner, Route};
 use super::{Frontend, Protocol, ServiceName};
+use crate::network::owners::NodeOwners;
 use crate::network::problems::Problem;
 use crate::network::siblings::{Claim, Siblings};
 
-type Port = (IpAddr, Protocol, u16);
+/// A Service or a pod, and the owner that it counts for.
+#[derive(Debug)]
+pub(crate) struct Claimant {
+    pub name: ServiceName,
+    pub owner: owners::Owner,
+}
 
 /// Nothing arrives at these sockets.
 type Held = Option<(OwnedFd, Claim)>;
@@ -31,6 +43,10 @@ type Held = Option<(OwnedFd, Claim)>;
 #[derive(Debug)]
 pub(crate) struct NodePorts {
     by_owner: BTreeMap<ServiceName, BTreeMap<Port, Held>>,
+    /// The refused ports that have an entry in the table of owners, by who wants them.
+    awaited: BTreeMap<ServiceName, BTreeSet<Port>>,
+    allocated: Allocated,
+    owners: Arc<NodeOwners>,
     /// How many more ports may be held.
     room: usize,
     each_max: usize,
@@ -40,13 +56,18 @@ pub(crate) struct NodePorts {
 }
 
 impl NodePorts {
-    pub(crate) fn for_this_process(siblings: Siblings, node_address: Option<IpAddr>) -> Self {
+    pub(crate) fn for_this_process(
+        siblings: Siblings,
+        node_address: Option<IpAddr>,
+        owners: Arc<NodeOwners>,
+    ) -> Self {
         let descriptors = getrlimit(Resource::Nofile)
             .current
             .and_then(|limit| usize::try_from(limit).ok());
         Self {
             siblings,
             node_address,
+            owners,
             ..Self::new(descriptors.unwrap_or(usize::MAX))
         }
     }
@@ -58,6 +79,9 @@ impl NodePorts {
         let each_max = HELD_PORTS_MAX.min(descriptors / 4);
         Self {
             by_owner: BTreeMap::new(),
+            awaited: BTreeMap::new(),
+            allocated: Allocated::default(),
+            owners: Arc::default(),
             room,
             each_max,
             is_changed: true,
@@ -66,8 +90,15 @@ impl NodePorts {
         }
     }
 
+    pub(crate) fn owners(&self) -> &NodeOwners {
+        &self.owners
+    }
+
     /// Closes the ports of a Service that are not among its new routes.
     pub(crate) fn release(&mut self, name: &ServiceName, routes: &BTreeMap<Frontend, Route>) {
+        self.awaited.remove(name);
+        self.allocated.set(name, routes);
+
         let Some(held) = self.by_owner.get_mut(name) else {
             return;
         };
@@ -75,30 +106,44 @@ impl NodePorts {
             .keys()
             .filter_map(|frontend| narrow(frontend, self.node_address));
         let frontends = routes.keys().copied().chain(narrowed);
-        let wanted: BTreeSet<Port> = frontends.map(|frontend| port(&frontend)).collect();
+        let wanted: BTreeSet<Port> = frontends.map(|frontend| Port::from(&frontend)).collect();
 
-        let released = held
-            .extract_if(.., |port, _| !wanted.contains(port))
-            .count();
-        self.room += released;
-        self.is_changed |= released > 0;
+        for (port, _) in held.extract_if(.., |port, _| !wanted.contains(port)) {
+            self.owners.edit(|owners| owners.release(port));
+            self.room += 1;
+            self.is_changed = true;
+        }
+    }
+
+    /// Returns those who were refused a port that has no owner any more.
+    pub(crate) fn take_freed(&mut self) -> Vec<ServiceName> {
+        self.owners.read(|owners| {
+            let is_freed = |port: &Port| owners.is_free(*port);
+            let freed = self
+                .awaited
+                .extract_if(.., |_, ports| ports.iter().any(is_freed));
+            freed.map(|(name, _)| name).collect()
+        })
     }
 
     /// Holds the ports that a Service needs, and removes the routes of those that it cannot have.
-    /// `reserved` are TCP ports whose owners may be restarting. Returns the first reason.
+    /// Returns the first reason.
     pub(crate) fn claim(
         &mut self,
-        name: &ServiceName,
+        claimant: &Claimant,
         routes: &mut BTreeMap<Frontend, Route>,
-        reserved: &BTreeSet<u16>,
     ) -> Option<Problem> {
+        let name = &claimant.name;
         let mut held = self.by_owner.remove(name).unwrap_or_default();
         let mut problem = None;
         let mut is_own = HashMap::new();
         let mut refused = Vec::new();
         routes.retain(|frontend, route| {
+            if is_node_port(frontend, route) && problem.is_none() {
+                problem = self.shadow_on(frontend, claimant);
+            }
             if matches!(route.owner, Owner::Service | Owner::Others)
-                || held.contains_key(&port(frontend))
+                || held.contains_key(&Port::from(frontend))
             {
                 return true;
             }
@@ -110,8 +155,8 @@ impl NodePorts {
                 return route.owner == Owner::Unknown;
             }
 
-            match self.take(name, frontend, held.len(), reserved) {
-                Ok(socket) => held.insert(port(frontend), socket).is_none(),
+            match self.take(claimant, frontend, held.len()) {
+                Ok(socket) => held.insert(Port::from(frontend), socket).is_none(),
                 Err(why) => {
                     refused.push((*frontend, route.clone(), why));
                     false
@@ -120,7 +165,7 @@ impl NodePorts {
         });
 
         for (frontend, route, why) in refused {
-            let Some(narrowed) = self.take_narrowed(name, &frontend, &mut held, reserved) else {
+            let Some(narrowed) = self.take_narrowed(claimant, &frontend, &mut held) else {
                 problem.get_or_insert(why);
                 continue;
             };
@@ -137,18 +182,31 @@ impl NodePorts {
         problem
     }
 
+    /// Admission prevents this, but Services that it has not seen may be stored.
+    fn shadow_on(&self, node_port: &Frontend, claimant: &Claimant) -> Option<Problem> {
+        let is_shared = self.owners.read(|owners| {
+            let rival = owners.rival(node_port.into(), &claimant.owner);
+            rival.is_some_and(|rival| rival.namespace().is_some())
+        });
+        is_shared.then(|| {
+            Problem::conflict(format!(
+                "another namespace has the node port {} on an address of this node; choose another",
+                node_port.port
+            ))
+        })
+    }
+
     /// Takes the port of a refused frontend on the node's address alone, and returns that frontend.
     fn take_narrowed(
         &mut self,
-        name: &ServiceName,
+        claimant: &Claimant,
         frontend: &Frontend,
         held: &mut BTreeMap<Port, Held>,
-        reserved: &BTreeSet<u16>,
     ) -> Option<Frontend> {
         let narrowed = narrow(frontend, self.node_address)?;
-        if !held.contains_key(&port(&narrowed)) {
-            let socket = self.take(name, &narrowed, held.len(), reserved).ok()?;
-            held.insert(port(&narrowed), socket);
+        if !held.contains_key(&Port::from(&narrowed)) {
+            let socket = self.take(claimant, &narrowed, held.len()).ok()?;
+            held.insert(Port::from(&narrowed), socket);
         }
         Some(narrowed)
     }
@@ -164,9 +222,10 @@ impl NodePorts {
             .get(owner)
             .into_iter()
             .flat_map(BTreeMap::keys);
-        held.any(|&(_, protocol, port)| {
+        held.any(|port| {
             let mut wanted = routes.keys();
-            wanted.any(|frontend| frontend.protocol == protocol && frontend.port == port)
+            wanted
+                .any(|frontend| frontend.protocol == port.protocol && frontend.port == port.number)
         })
     }
 
@@ -187,38 +246,57 @@ impl NodePorts {
     /// [`record`](Self::record).
     pub(crate) fn reclaim(
         &mut self,
-        name: &ServiceName,
+        claimant: &Claimant,
         routes: &BTreeMap<Frontend, Route>,
-        reserved: &BTreeSet<u16>,
         record: &HashSet<String>,
     ) {
+        let name = &claimant.name;
         let node_address = self.node_address;
-        let is_recorded = |frontend: Frontend| record.contains(&line(name, port(&frontend)));
+        let is_recorded = |frontend: Frontend| record.contains(&line(name, Port::from(&frontend)));
         let had = routes.iter().filter(|(frontend, _)| {
             is_recorded(**frontend) || narrow(frontend, node_address).is_some_and(is_recorded)
         });
-        self.claim(
-            name,
-            &mut had
-                .map(|(frontend, route)| (*frontend, route.clone()))
-                .collect(),
-            reserved,
-        );
+        let mut had: BTreeMap<_, _> = had
+            .map(|(frontend, route)| (*frontend, route.clone()))
+            .collect();
+
+        // The last release wrote no table of owners. What was held then goes before a node port.
+        self.owners.edit(|owners| {
+            for port in had.keys().map(Port::from) {
+                if owners.is_free(port) {
+                    owners.take(port, claimant.owner.clone());
+                    owners.release(port);
+                }
+            }
+        });
+        self.claim(claimant, &mut had);
     }
 
     /// Takes a port for an owner that has `count` ports already.
     fn take(
         &mut self,
-        name: &ServiceName,
+        claimant: &Claimant,
         frontend: &Frontend,
         count: usize,
-        reserved: &BTreeSet<u16>,
     ) -> Result<Held, Problem> {
-        let refusal = |why: &str| format!("{frontend} is not served: {why}");
-        if frontend.protocol == Protocol::Tcp && reserved.contains(&frontend.port) {
-            return Err(Problem::conflict(refusal(
-                "the port belongs to the node's Ingress proxy or server",
-            )));
+        let port = Port::from(frontend);
+        let taken = self.open(claimant, port, count);
+        if taken.is_ok() {
+            self.owners
+                .edit(|owners| owners.take(port, claimant.owner.clone()));
+            self.room -= 1;
+            self.is_changed = true;
+        } else if !self.owners.read(|owners| owners.is_free(port)) {
+            let awaited = self.awaited.entry(claimant.name.clone()).or_default();
+            awaited.insert(port);
+        }
+        taken
+    }
+
+    fn open(&self, claimant: &Claimant, port: Port, count: usize) -> Result<Held, Problem> {
+        let refusal = |why: &str| format!("{port} is not served: {why}");
+        if let Some(why) = self.objection(claimant, port) {
+            return Err(Problem::conflict(refusal(&why)));
         }
         if count >= self.each_max {
             return Err(Problem::limit(refusal(&format!(
@@ -234,17 +312,37 @@ impl NodePorts {
 
         let held = self
             .siblings
-            .claim(&line(name, port(frontend)))
+            .claim(&line(&claimant.name, port))
             .and_then(|claim| match claim {
-                Some(claim) => Ok(hold(port(frontend))?.map(|socket| (socket, claim))),
+                Some(claim) => Ok(hold(port)?.map(|socket| (socket, claim))),
                 // A sibling holds the port for the same owner.
                 None => Ok(None),
             });
-        let socket = held.map_err(|error| Problem::conflict(refusal(&error.to_string())))?;
+        held.map_err(|error| {
+            if error.kind() == io::ErrorKind::AddrInUse {
+                self.owners.note_refusal(port);
+            }
+            Problem::conflict(refusal(&error.to_string()))
+        })
+    }
 
-        self.room -= 1;
-        self.is_changed = true;
-        Ok(socket)
+    /// Why the port is not for the claimant, even if no socket has it.
+    fn objection(&self, claimant: &Claimant, port: Port) -> Option<String> {
+        let allocated_to = self.allocated.namespace_of(port);
+        let is_node_port_of_another =
+            allocated_to.is_some() && allocated_to != claimant.owner.namespace();
+
+        self.owners
+            .read(|owners| match owners.rival(port, &claimant.owner) {
+                Some(owner @ owners::Owner::Kontiki) => {
+                    Some(format!("the port belongs to {owner}"))
+                }
+                Some(owner) => Some(format!("the port belongs to {owner}; {}", how_to_release())),
+                None if is_node_port_of_another && !owners.has(port, &claimant.owner) => {
+                    Some("it is a node port of another namespace".to_owned())
+                }
+                None => None,
+            })
     }
 }
 
@@ -268,15 +366,19 @@ fn narrow(frontend: &Frontend, node_address: Option<IpAddr>) -> Option<Frontend>
     })
 }
 
-fn line(name: &ServiceName, (address, protocol, port): Port) -> String {
-    format!("{address} {protocol:?} {port} {name}")
+fn line(name: &ServiceName, port: Port) -> String {
+    format!(
+        "{} {:?} {} {name}",
+        port.address, port.protocol, port.number
+    )
 }
 
-fn port(frontend: &Frontend) -> Port {
-    (frontend.address, frontend.protocol, frontend.port)
-}
-
-fn hold((address, protocol, port): Port) -> io::Result<Option<OwnedFd>> {
+fn hold(port: Port) -> io::Result<Option<OwnedFd>> {
+    let Port {
+        protocol,
+        number,
+        address,
+    } = port;
     let kind = match protocol {
         Protocol::Tcp => SocketType::STREAM,
         Protocol::Udp => SocketType::DGRAM,
@@ -295,7 +397,7 @@ fn hold((address, protocol, port): Port) -> io::Result<Option<OwnedFd>> {
         sockopt::set_ipv6_v6only(&socket, true)?;
     }
     sockopt::set_socket_reuseaddr(&socket, protocol == Protocol::Tcp)?;
-    bind(&socket, &SocketAddr::new(address, port))?;
+    bind(&socket, &SocketAddr::new(address, number))?;
     if protocol == Protocol::Tcp {
         listen(&socket, 1)?;
     }
@@ -303,163 +405,4 @@ fn hold((address, protocol, port): Port) -> io::Result<Option<OwnedFd>> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::net::TcpListener;
-
-    use super::*;
-
-    #[test]
-    fn a_service_gets_only_free_ports_of_this_node() {
-        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-        let free = kontiki_eventually::free_port();
-        let taken_port = taken.local_addr().unwrap().port();
-        let origin = crate::network::services::Origin::Outside;
-        let frontend = |address, port| Frontend {
-            origin,
-            address,
-            protocol: Protocol::Tcp,
-            port,
-        };
-        let elsewhere = IpAddr::from([192, 0, 2, 77]);
-        let frontends = [
-            (IpAddr::from([127, 0, 0, 1]), taken_port),
-            (IpAddr::from([127, 0, 0, 1]), free),
-            (elsewhere, 80),
-        ];
-        let route = Route {
-            owner: Owner::Node,
-            ..Route::default()
-        };
-        let all: BTreeMap<Frontend, Route> = frontends
-            .into_iter()
-            .map(|(address, port)| (frontend(address, port), route.clone()))
-            .collect();
-        let name = ServiceName {
-            namespace: "n".to_owned(),
-            name: "s".to_owned(),
-        };
-        let mut ports = NodePorts::new(1024);
-
-        // The second time, the agent itself has the port.
-        for _ in 0..2 {
-            let mut routes = all.clone();
-            let problem = ports.claim(&name, &mut routes, &BTreeSet::new()).unwrap();
-            assert!(
-                problem
-                    .message
-                    .starts_with(&format!("127.0.0.1:{taken_port}/TCP is not served: ")),
-                "{problem:?}"
-            );
-            assert_eq!(
-                routes.keys().collect::<Vec<_>>(),
-                [&frontend(IpAddr::from([127, 0, 0, 1]), free)]
-            );
-            let error = TcpListener::bind(("127.0.0.1", free)).unwrap_err();
-            assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
-        }
-        ports.release(&name, &BTreeMap::new());
-        assert!(TcpListener::bind(("127.0.0.1", free)).is_ok());
-    }
-
-    #[test]
-    fn a_program_on_one_address_leaves_its_port_on_the_nodes_address() {
-        let node = IpAddr::from([127, 0, 0, 1]);
-        let resolver = TcpListener::bind(("127.0.0.53", kontiki_eventually::free_port())).unwrap();
-        let on = |address| Frontend {
-            origin: crate::network::services::Origin::Outside,
-            address,
-            protocol: Protocol::Tcp,
-            port: resolver.local_addr().unwrap().port(),
-        };
-        let route = Route {
-            owner: Owner::Node,
-            ..Route::default()
-        };
-        let wanted = BTreeMap::from([(on(Family::V4.unspecified()), route)]);
-        let mut ports = NodePorts::for_this_process(Siblings::default(), Some(node));
-        let mut served = |owner| {
-            let mut routes = wanted.clone();
-            ports.release(&name(owner), &routes);
-            ports.claim(&name(owner), &mut routes, &BTreeSet::new());
-            Vec::from_iter(routes.into_keys())
-        };
-
-        assert_eq!(served("first"), [on(node)]);
-        assert_eq!(served("second"), []);
-        assert_eq!(served("first"), [on(node)]);
-    }
-
-    fn name(name: &str) -> ServiceName {
-        ServiceName {
-            namespace: "n".to_owned(),
-            name: name.to_owned(),
-        }
-    }
-
-    /// Returns the wanted ports of an `externalIP` that are served.
-    fn claim(
-        ports: &mut NodePorts,
-        owner: &str,
-        address: [u8; 4],
-        protocol: Protocol,
-        wanted: &[u16],
-    ) -> Vec<u16> {
-        let origin = crate::network::services::Origin::Outside;
-        let route = Route {
-            owner: Owner::Unknown,
-            ..Route::default()
-        };
-        let claim = |&port: &u16| {
-            (
-                Frontend {
-                    origin,
-                    address: address.into(),
-                    protocol,
-                    port,
-                },
-                route.clone(),
-            )
-        };
-        let mut routes = wanted.iter().map(claim).collect();
-        let problem = ports.claim(&name(owner), &mut routes, &BTreeSet::from([1]));
-        assert_eq!(problem.is_some(), routes.len() < wanted.len());
-        routes.keys().map(|frontend| frontend.port).collect()
-    }
-
-    #[test]
-    fn an_external_ip_of_this_machine_gets_no_taken_or_reserved_port() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (wanted, mut ports) = (
-            [1, listener.local_addr().unwrap().port()],
-            NodePorts::new(1024),
-        );
-        assert!(claim(&mut ports, "a", [127, 0, 0, 1], Protocol::Tcp, &wanted).is_empty());
-        assert_eq!(
-            claim(&mut ports, "a", [192, 0, 2, 77], Protocol::Tcp, &wanted),
-            wanted
-        );
-    }
-
-    #[test]
-    fn one_owner_cannot_take_all_descriptors() {
-        let mut ports = NodePorts::new(8);
-        // These are counted, but need no socket.
-        let mut count = |owner| {
-            claim(
-                &mut ports,
-                owner,
-                [127, 0, 0, 1],
-                Protocol::Sctp,
-                &[2, 3, 4],
-            )
-            .len()
-        };
-        assert_eq!(["a", "a", "b", "c"].map(&mut count), [2, 2, 2, 0]);
-
-        ports.release(&name("a"), &BTreeMap::new());
-        assert_eq!(
-            claim(&mut ports, "c", [127, 0, 0, 1], Protocol::Sctp, &[2]),
-            [2]
-        );
-    }
-}
+mod tests;

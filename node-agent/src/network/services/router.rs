@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
-use kontiki_rules::ingress::{SOCKETS_ANNOTATION, sockets};
 use kontiki_rules::load_balancer::PEER_PORT;
+use kontiki_rules::owners::{Name, Owner, Use};
 use kontiki_rules::parts::Part;
 use kube::{Resource as _, ResourceExt as _};
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use super::health_ports::HealthPorts;
 use super::host_ports::HostPorts;
 use super::kernel::ServiceRules;
 use super::machines::{Nodes, servers};
-use super::node_ports::NodePorts;
+use super::node_ports::{Claimant, NodePorts};
 use super::objects::{Entry, Objects};
 use super::routes::{GatewayPorts, NodeView, Route, plan};
 use super::table::{Changes, Table};
@@ -27,8 +27,8 @@ use super::{Frontend, ServiceName, conntrack_settings, load_balancer};
 use crate::client::recorder::Recorder;
 use crate::health::{self, Health};
 use crate::network::desired::{Desired, Job, Port};
+use crate::network::owners::NodeOwners;
 use crate::network::problems::{Problem, Problems};
-use crate::network::siblings::Siblings;
 use crate::supervision::contain;
 
 /// This file is in the run directory. Each agent writes it before its first rules.
@@ -43,11 +43,11 @@ pub(crate) struct Router {
     host_ports: Vec<HostPorts>,
     /// The pods that have not got all their ports. They name no object, so a retry has no Event.
     refused_pods: Vec<HostPorts>,
-    /// The ports of the Ingress proxy, by the Node's annotation, which outlives a restart of the
-    /// agent.
-    proxy_ports: BTreeSet<u16>,
     /// The ports of a server on this machine. They are kept while it restarts.
     server_ports: BTreeSet<u16>,
+    /// The addresses that Services have outside of the cluster.
+    addresses: BTreeMap<ServiceName, BTreeSet<IpAddr>>,
+    have_addresses_changed: bool,
     table: Table,
     rules: Arc<Mutex<ServiceRules>>,
     ports: NodePorts,
@@ -67,7 +67,7 @@ pub(crate) struct Router {
 
 /// The new routes of a Service, or of a pod's host ports.
 struct Update {
-    name: ServiceName,
+    claimant: Claimant,
     routes: BTreeMap<Frontend, Route>,
     /// `None` if the object is gone.
     about: Option<ObjectReference>,
@@ -81,18 +81,18 @@ impl Router {
         rules: ServiceRules,
         recorder: Recorder,
         run_dir: &Path,
-        siblings: Siblings,
+        ports: NodePorts,
         desired: Arc<Desired>,
     ) -> Self {
-        let ports = NodePorts::for_this_process(siblings, view.address);
         let mut router = Self {
             node: view,
             stale: BTreeSet::new(),
             are_all_stale: false,
             host_ports: Vec::new(),
             refused_pods: Vec::new(),
-            proxy_ports: BTreeSet::new(),
             server_ports: BTreeSet::new(),
+            addresses: BTreeMap::new(),
+            have_addresses_changed: false,
             table: Table::default(),
             rules: Arc::new(Mutex::new(rules)),
             ports,
@@ -117,6 +117,10 @@ impl Router {
         &self.desired
     }
 
+    pub(super) fn owners(&self) -> &NodeOwners {
+        self.ports.owners()
+    }
+
     pub(super) fn must_retry(&self) -> bool {
         !self.is_current || self.health_ports.have_failed()
     }
@@ -128,15 +132,20 @@ impl Router {
 
     pub(super) fn set_node(&mut self, node: &Node) {
         let zone = node.labels().get("topology.kubernetes.io/zone").cloned();
-        let proxy = node
-            .annotations()
-            .get(SOCKETS_ANNOTATION)
-            .into_iter()
-            .flat_map(|text| sockets(text));
-        let proxy_ports: BTreeSet<u16> = proxy.map(|socket| socket.port()).collect();
-        self.are_all_stale |= zone != self.node.zone || proxy_ports != self.proxy_ports;
+        self.are_all_stale |= zone != self.node.zone;
         self.node.zone = zone;
-        self.proxy_ports = proxy_ports;
+        self.owners().set_node(node);
+    }
+
+    /// Lets those try again whose port has lost its owner.
+    pub(super) fn retry_freed_ports(&mut self) {
+        for name in self.ports.take_freed() {
+            match self.refused_pods.iter().position(|pod| pod.owner == name) {
+                Some(index) => self.host_ports.push(self.refused_pods.swap_remove(index)),
+                None if name.namespace.is_empty() => {}
+                None => drop(self.stale.insert(name)),
+            }
+        }
     }
 
     pub(super) fn set_gateways(&mut self, gateways: GatewayPorts) {
@@ -155,8 +164,11 @@ impl Router {
         let own = servers
             .iter()
             .filter(|server| Some(server.ip()) == self.node.address);
-        self.server_ports
-            .extend(own.flat_map(|server| [server.port(), PEER_PORT]));
+        for number in own.flat_map(|server| [server.port(), PEER_PORT]) {
+            if self.server_ports.insert(number) {
+                self.owners().edit(|owners| owners.reserve([number]));
+            }
+        }
 
         let machines = servers
             .iter()
@@ -173,7 +185,7 @@ impl Router {
         }
 
         // A pod that has left the API holds its ports until it stops, which may be after its
-        // successor has started. No other port is tried again: its program may only be restarting.
+        // successor has started.
         let is_successor = |pod: &mut HostPorts| self.ports.holds_any(&ports.owner, &pod.routes);
         let successors = self.refused_pods.extract_if(.., is_successor);
         self.host_ports.extend(successors);
@@ -196,14 +208,18 @@ impl Router {
             .collect();
 
         self.health_ports.retry(&self.desired);
+        self.record_addresses();
 
         // The oldest gets a free port that several want.
         updates.sort_by_key(|update| update.routes.values().next().map(|route| route.created));
 
-        let of_pod = |HostPorts { owner, pod, routes }| Update {
-            name: owner,
-            routes,
-            about: pod,
+        let of_pod = |ports: HostPorts| Update {
+            claimant: Claimant {
+                name: ports.owner,
+                owner: Owner::Pods(ports.namespace),
+            },
+            routes: ports.routes,
+            about: ports.pod,
             problems: Vec::new(),
         };
         let services = updates.len();
@@ -217,9 +233,12 @@ impl Router {
             }
         }
 
-        let routes = updates
-            .iter_mut()
-            .map(|update| (update.name.clone(), std::mem::take(&mut update.routes)));
+        let routes = updates.iter_mut().map(|update| {
+            (
+                update.claimant.name.clone(),
+                std::mem::take(&mut update.routes),
+            )
+        });
         let changes = self.table.update(routes);
 
         // Only a deleted Service justifies a pass over all of them.
@@ -236,11 +255,11 @@ impl Router {
 
         for (index, mut update) in updates.into_iter().enumerate() {
             let Some(about) = update.about else { continue };
-            if let Some((frontend, holder)) = self.table.lost_by(&update.name) {
+            if let Some((frontend, holder)) = self.table.lost_by(&update.claimant.name) {
                 // The API server allocates node ports, so this is a bug there or in the watch. The
                 // Event must not name the Service of another tenant.
                 if index < services && frontend.address.is_unspecified() {
-                    let service = &update.name;
+                    let service = &update.claimant.name;
                     tracing::error!(%frontend, %service, %holder, "two Services have one node port");
                 }
                 let message = format!("{frontend} belongs to another Service");
@@ -263,22 +282,19 @@ impl Router {
         // First, because a port may move from one to another.
         updates
             .iter()
-            .for_each(|update| self.ports.release(&update.name, &update.routes));
+            .for_each(|update| self.ports.release(&update.claimant.name, &update.routes));
 
-        let reserved = &self.proxy_ports | &self.server_ports;
         if !std::mem::replace(&mut self.has_read_record, true) {
             let record = std::fs::read_to_string(&self.record_file).unwrap_or_default();
             let lines = record.lines().map(str::to_owned).collect();
-            updates.iter().for_each(|update| {
-                self.ports
-                    .reclaim(&update.name, &update.routes, &reserved, &lines)
-            });
+            updates
+                .iter()
+                .for_each(|update| self.ports.reclaim(&update.claimant, &update.routes, &lines));
         }
         for update in updates {
-            update.problems.extend(
-                self.ports
-                    .claim(&update.name, &mut update.routes, &reserved),
-            );
+            update
+                .problems
+                .extend(self.ports.claim(&update.claimant, &mut update.routes));
         }
 
         if self.ports.take_change() {
@@ -293,6 +309,23 @@ impl Router {
         }
     }
 
+    fn record_addresses(&mut self) {
+        if !std::mem::take(&mut self.have_addresses_changed) {
+            return;
+        }
+
+        let uses = self.addresses.iter().flat_map(|(service, addresses)| {
+            addresses.iter().map(|address| Use {
+                name: Name::Address(*address),
+                namespace: service.namespace.clone(),
+                // The controller hands an address out again before an agent could report it idle.
+                is_evident: false,
+            })
+        });
+        let uses: Vec<_> = uses.collect();
+        self.owners().edit(|owners| owners.set_addresses(&uses));
+    }
+
     /// A Service that causes a panic has no routes.
     fn plan(&mut self, entry: Option<&Entry>, name: ServiceName) -> Update {
         let service = entry.and_then(|entry| entry.service.as_deref());
@@ -305,8 +338,17 @@ impl Router {
         });
         let (routes, problems) =
             planned.unwrap_or_else(|panic| (BTreeMap::new(), vec![panic.into()]));
+        let addresses = service.map(load_balancer::own_addresses);
+        let addresses = addresses.filter(|addresses| !addresses.is_empty());
+        self.have_addresses_changed |= addresses.as_ref() != self.addresses.get(&name);
+        match addresses {
+            Some(addresses) => self.addresses.insert(name.clone(), addresses),
+            None => self.addresses.remove(&name),
+        };
+
+        let owner = Owner::Namespace(name.namespace.clone());
         Update {
-            name,
+            claimant: Claimant { name, owner },
             routes,
             about: service.map(|service| service.object_ref(&())),
             problems,

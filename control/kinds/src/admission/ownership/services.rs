@@ -3,12 +3,12 @@
 //! An address belongs to the namespace that had it first. Those of machines are shared by all, port
 //! by port.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use kontiki_rules::ingress::{SOCKETS_ANNOTATION, sockets};
 use kontiki_rules::load_balancer::{PEER_PORT, SHARED_ADDRESSES_ANNOTATION};
-use kontiki_rules::network::{Family, Network};
+use kontiki_rules::network::{Family, Network, Protocol};
+use kontiki_rules::owners::{Name, Owner, Owners, Port, how_to_release};
 use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
 
@@ -16,18 +16,17 @@ use crate::admission::{Attributes, View};
 use crate::catalog::core::service::external_ips;
 use crate::catalog::{Claim, Ranges, service_ranges};
 
-/// Number and protocol.
-type Port<'a> = (i64, &'a str);
+pub(super) type Ports = BTreeSet<(u16, Protocol)>;
 
 /// A Service has each of its ports on each of its addresses.
 #[derive(Default)]
-struct Claims<'a> {
+struct Claims {
     addresses: BTreeSet<IpAddr>,
-    ports: BTreeSet<Port<'a>>,
+    ports: Ports,
 }
 
-impl<'a> Claims<'a> {
-    fn of(service: &'a Value) -> Self {
+impl Claims {
+    fn of(service: &Value) -> Self {
         Self {
             addresses: external_ips(core_v1::Service::of(service)).collect(),
             ports: ports(core_v1::Service::of(service), core_v1::ServicePort::port),
@@ -35,41 +34,59 @@ impl<'a> Claims<'a> {
     }
 }
 
-fn ports<'a>(
+pub(super) fn ports<'a>(
     service: core_v1::Service<'a>,
     number: fn(core_v1::ServicePort<'a>) -> i64,
-) -> BTreeSet<Port<'a>> {
-    let ports = service
-        .spec()
-        .ports()
-        .iter()
-        .map(|port| (number(port), port.protocol()));
+) -> Ports {
+    let ports = service.spec().ports().iter().filter_map(|port| {
+        let number = u16::try_from(number(port)).ok()?;
+        Some((number, Protocol::parse(Some(port.protocol()))))
+    });
     ports.filter(|(number, _)| *number != 0).collect()
 }
 
 /// What is new in a write: all ports of the added addresses, and the added ports of the others.
-struct Added<'a> {
-    all: Claims<'a>,
-    only_new: Claims<'a>,
+struct Added {
+    all: Claims,
+    only_new: Claims,
 }
 
-impl Added<'_> {
-    /// A new claim to one of these ports on one of these addresses.
-    fn find(
-        &self,
-        addresses: impl Iterator<Item = IpAddr>,
-        taken: &BTreeSet<Port<'_>>,
-    ) -> Option<String> {
-        // A new address conflicts wherever a known one does, so one address decides.
-        let common = addresses.filter(|address| self.all.addresses.contains(address));
-        let address = common.max_by_key(|address| self.only_new.addresses.contains(address))?;
-        let wanted = if self.only_new.addresses.contains(&address) {
+impl Added {
+    fn ports_of(&self, address: IpAddr) -> &Ports {
+        if self.only_new.addresses.contains(&address) {
             &self.all.ports
         } else {
             &self.only_new.ports
-        };
-        let (number, protocol) = taken.iter().find(|port| wanted.contains(port))?;
+        }
+    }
+
+    /// A new claim to one of these ports on one of these addresses.
+    fn find(&self, addresses: impl Iterator<Item = IpAddr>, taken: &Ports) -> Option<String> {
+        // A new address conflicts wherever a known one does, so one address decides.
+        let common = addresses.filter(|address| self.all.addresses.contains(address));
+        let address = common.max_by_key(|address| self.only_new.addresses.contains(address))?;
+        let (number, protocol) = taken.intersection(self.ports_of(address)).next()?;
         Some(format!("port {number}/{protocol} of {address}"))
+    }
+
+    /// Why a machine's table of owners refuses a new claim on its address.
+    fn refusal_by(&self, owners: &Owners, address: IpAddr, claimant: &Owner) -> Option<String> {
+        self.ports_of(address)
+            .iter()
+            .find_map(|&(number, protocol)| {
+                let port = Port {
+                    protocol,
+                    number,
+                    address,
+                };
+                let claimed = format!("port {number}/{protocol} of {address} belongs to");
+                match owners.rival(port, claimant)? {
+                    // These come and go on single nodes, where the Service then waits.
+                    Owner::Machine | Owner::Pods(_) => None,
+                    owner @ Owner::Kontiki => Some(format!("{claimed} {owner}")),
+                    owner => Some(format!("{claimed} {owner}; {}", how_to_release())),
+                }
+            })
     }
 }
 
@@ -91,15 +108,15 @@ pub(super) fn refusal(
 
     let added = Added { all, only_new };
     let machines = machines(&added.all.addresses, view);
-    for (address, taken) in &machines {
-        if let Some(port) = added.find([*address].into_iter(), taken) {
-            return Some(format!(
-                "{port} belongs to a server, a node agent or the Ingress proxy"
-            ));
+    let namespace = write.namespace.unwrap_or_default();
+    let claimant = Owner::Namespace(namespace.to_owned());
+    for (address, tables) in &machines {
+        let mut tables = tables.iter();
+        if let Some(why) = tables.find_map(|owners| added.refusal_by(owners, *address, &claimant)) {
+            return Some(why);
         }
     }
 
-    let namespace = write.namespace.unwrap_or_default();
     let shared = shared_addresses(namespace, view);
     let is_shared = |address: &IpAddr| {
         machines.contains_key(address) || shared.iter().any(|of| of.contains(*address))
@@ -155,11 +172,11 @@ pub(super) fn refusal(
     let mut contested: Vec<_> = addresses.map(Claim::ExternalAddress).collect();
     if machine.is_some() {
         let ports = added.all.ports.iter();
-        contested.extend(ports.map(|(number, _)| Claim::NodePort(*number)));
+        contested.extend(ports.map(|(number, _)| Claim::NodePort((*number).into())));
     }
 
     let services = view.holders("", "services", &contested);
-    services
+    let in_use = services
         .iter()
         .filter(|other| typed::metadata(other).namespace() != namespace)
         .find_map(|other| {
@@ -180,22 +197,35 @@ pub(super) fn refusal(
             Some(format!(
                 "the external IP {address} belongs to another namespace; {how_to_share}"
             ))
-        })
+        });
+    in_use.or_else(|| reserved(&exclusive, namespace, view))
 }
 
-/// The addresses of the servers, and of the nodes that have a `wanted` one, each with the ports
-/// that Kontiki needs there.
-fn machines(
-    wanted: &BTreeSet<IpAddr>,
-    view: &dyn View,
-) -> HashMap<IpAddr, BTreeSet<Port<'static>>> {
-    let mut machines = HashMap::<IpAddr, BTreeSet<Port<'static>>>::new();
-    let mut add = |addresses: Vec<&str>, ports: Vec<i64>| {
-        for address in addresses.into_iter().filter_map(|text| text.parse().ok()) {
-            machines
-                .entry(address)
-                .or_default()
-                .extend(ports.iter().map(|port| (*port, "TCP")));
+/// Refuses an address that another namespace has only just stopped using.
+fn reserved(wanted: &BTreeSet<IpAddr>, namespace: &str, view: &dyn View) -> Option<String> {
+    let claims: Vec<_> = wanted.iter().copied().map(Claim::ExternalAddress).collect();
+    let tables = super::tables_with(&claims, view);
+    let (address, _) = tables
+        .iter()
+        .flat_map(Owners::names)
+        .find(|(name, owner)| {
+            *owner != namespace
+                && matches!(name, Name::Address(address) if wanted.contains(address))
+        })?;
+    Some(format!(
+        "the external IP {address} belongs to another namespace; {}",
+        how_to_release()
+    ))
+}
+
+/// The `wanted` addresses that servers or nodes have, each with the tables of those machines.
+fn machines(wanted: &BTreeSet<IpAddr>, view: &dyn View) -> BTreeMap<IpAddr, Vec<Owners>> {
+    let mut machines = BTreeMap::<IpAddr, Vec<Owners>>::new();
+    let mut add = |addresses: Vec<&str>, mut owners: Owners, reserved: Vec<i64>| {
+        owners.reserve(reserved.into_iter().filter_map(|port| port.try_into().ok()));
+        let addresses = addresses.into_iter().filter_map(|text| text.parse().ok());
+        for address in addresses.filter(|address| wanted.contains(address)) {
+            machines.entry(address).or_default().push(owners.clone());
         }
     };
 
@@ -206,18 +236,12 @@ fn machines(
     for subset in core_v1::Endpoints::of(&servers).subsets() {
         server_ports.extend(subset.ports().iter().map(|port| port.port()));
         let addresses = subset.addresses().iter().map(|address| address.ip());
-        add(addresses.collect(), server_ports.clone());
+        add(addresses.collect(), Owners::default(), server_ports.clone());
     }
 
     let claims: Vec<_> = wanted.iter().copied().map(Claim::NodeAddress).collect();
     for node in view.holders("", "nodes", &claims) {
         let node = core_v1::Node::of(&node);
-        let proxy = sockets(
-            node.metadata()
-                .annotations()
-                .get(SOCKETS_ANNOTATION)
-                .unwrap_or_default(),
-        );
         let agent = node
             .status()
             .daemon_endpoints()
@@ -226,18 +250,9 @@ fn machines(
             .map(|agent| agent.port());
 
         // A server that is down is not among the endpoints, so any node may be one.
-        let ports = proxy
-            .map(|socket| socket.port().into())
-            .chain(agent)
-            .chain(server_ports.iter().copied());
-        add(
-            node.status()
-                .addresses()
-                .iter()
-                .map(|entry| entry.address())
-                .collect(),
-            ports.collect(),
-        );
+        let reserved = server_ports.iter().copied().chain(agent).collect();
+        let addresses = node.status().addresses().iter().map(|it| it.address());
+        add(addresses.collect(), super::owners(node), reserved);
     }
 
     machines

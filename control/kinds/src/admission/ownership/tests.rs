@@ -80,7 +80,7 @@ fn an_external_ip_takes_nothing_from_its_owner() {
             "",
             "192.0.2.1",
             80,
-            "port 80/TCP of 192.0.2.1 belongs to a server, a node agent or the Ingress proxy",
+            "port 80/TCP of 192.0.2.1 belongs to the Ingress proxy",
         ),
         ("", "192.0.2.1", 10250, "belongs to a server"),
         ("", "192.0.2.1", 6443, "belongs to a server"),
@@ -208,6 +208,108 @@ fn an_ingress_takes_no_host_from_another_namespace() {
                 &ingress("team", class, spec),
                 &new,
             ),
+            expected,
+        );
+    }
+}
+
+/// A node at 192.0.2.1 whose table has ports, an address and hosts of the namespace `shop`.
+fn remembering(ready: &str) -> Cluster {
+    let table = r#"{"namespace/shop": ["192.0.2.1:8080/TCP", "192.0.2.50", "shop.org", "_"], "pods/shop": ["0.0.0.0:30081/TCP"]}"#;
+    let status = format!(
+        "{{addresses: [{{address: 192.0.2.1}}], conditions: [{{type: Ready, status: '{ready}'}}]}}"
+    );
+    let node = format!(
+        "{{metadata: {{name: n, annotations: {{kontiki/owners: '{table}'}}}}, status: {status}}}"
+    );
+    let class = "{metadata: {name: own}, spec: {controller: kontiki/ingress}}";
+    Cluster::with("nodes", &node).and("ingressclasses", class)
+}
+
+#[test]
+fn what_a_node_remembers_goes_only_to_its_owner() {
+    let reserved = "stays reserved for 10 minutes";
+    for (resource, spec, expected) in [
+        (
+            "services",
+            "externalIPs: [192.0.2.1], ports: [{port: 8080}]",
+            reserved,
+        ),
+        (
+            "services",
+            "externalIPs: [192.0.2.50], ports: [{port: 1}]",
+            reserved,
+        ),
+        (
+            "services",
+            "ports: [{port: 1, nodePort: 30081}]",
+            "node port 30081/TCP belongs to another",
+        ),
+        (
+            "services",
+            "ports: [{port: 1, nodePort: 30081, protocol: UDP}]",
+            "",
+        ),
+        (
+            "ingresses",
+            "ingressClassName: own, rules: [{host: shop.org}]",
+            reserved,
+        ),
+        (
+            "ingresses",
+            "ingressClassName: own, rules: [{host: '*.org'}]",
+            reserved,
+        ),
+        (
+            "ingresses",
+            "ingressClassName: own, rules: [{}]",
+            "requests that match no host",
+        ),
+        (
+            "ingresses",
+            "ingressClassName: own, defaultBackend: {}",
+            "requests that match no host",
+        ),
+        (
+            "ingresses",
+            "ingressClassName: own, defaultBackend: {}, rules: [{host: a.org}]",
+            "",
+        ),
+    ] {
+        for (namespace, expected) in [("team", expected), ("shop", "")] {
+            let object =
+                format!("{{metadata: {{name: o, namespace: {namespace}}}, spec: {{{spec}}}}}");
+            assert_outcome(
+                &admitted(&Ownership, &remembering("True"), resource, &object),
+                expected,
+            );
+        }
+    }
+}
+
+#[test]
+fn a_dead_node_keeps_no_host_from_anybody() {
+    let ingress = "{metadata: {name: i, namespace: team}, spec: {ingressClassName: own, rules: [{host: shop.org}]}}";
+    assert_outcome(
+        &admitted(&Ownership, &remembering("Unknown"), "ingresses", ingress),
+        "",
+    );
+}
+
+#[test]
+fn a_node_port_is_refused_if_another_namespace_has_it_on_a_machine() {
+    let wanted =
+        "{metadata: {name: s, namespace: team}, spec: {ports: [{port: 1, nodePort: 31000}]}}";
+    for (rival, expected) in [
+        (balancer("shop", 31_000), "node port 31000/TCP"),
+        (service("shop", "192.0.2.1", 31_000), "node port 31000/TCP"),
+        (service("shop", "192.0.2.50", 31_000), ""),
+        (balancer("team", 31_000), ""),
+    ] {
+        let rival = rival.replace("spec: {", "spec: {type: LoadBalancer, ");
+        let cluster = remembering("True").and("services", &rival);
+        assert_outcome(
+            &admitted(&Ownership, &cluster, "services", wanted),
             expected,
         );
     }

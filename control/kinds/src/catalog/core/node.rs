@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashSet};
 use kontiki_rules::keywords::{ConditionStatus, Keyword, NodeConditionType, TaintEffect};
 use kontiki_rules::names;
 use kontiki_rules::network::Network;
+use kontiki_rules::owners::{Name, Owners};
 use kontiki_rules::quantity;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{Items, core_v1};
@@ -141,11 +142,23 @@ impl Strategy for Node {
             .iter()
             .filter_map(|entry| entry.address().parse().ok());
 
-        let claims = ranges
+        let mut claims: BTreeSet<Claim> = ranges
             .filter_map(Network::parse)
             .map(Claim::PodRange)
-            .chain(addresses.map(Claim::NodeAddress));
-        claims.collect::<BTreeSet<_>>().into_iter().collect()
+            .chain(addresses.map(Claim::NodeAddress))
+            .collect();
+
+        let owners = Owners::of(|key| node.metadata().annotations().get(key));
+        for (port, _) in owners.tenants_ports() {
+            claims.insert(Claim::ExternalPort(port.number.into()));
+        }
+        for (name, _) in owners.names() {
+            match name {
+                Name::Address(address) => claims.extend([Claim::ExternalAddress(*address)]),
+                Name::Host(host) => claims.extend(Claim::of_host(host)),
+            }
+        }
+        claims.into_iter().collect()
     }
 
     fn allocation_warning(&self, object: &Value, ranges: &Ranges) -> Option<String> {

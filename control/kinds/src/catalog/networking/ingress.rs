@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use kontiki_rules::ingress::CLASS;
 pub(crate) use kontiki_rules::ingress::CLASS_ANNOTATION;
+use kontiki_rules::ingress::{CLASS, claimed_hosts};
 use kontiki_rules::names;
 use kontiki_rules::network::limits::INGRESS_CERTIFICATES_MAX;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, networking_v1};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{first_set, or_none};
@@ -146,21 +147,9 @@ impl Strategy for Ingress {
     }
 
     fn claims(&self, object: &Value) -> Vec<Claim> {
-        let ingress = networking_v1::Ingress::of(object);
-        let of_rules = ingress.spec().rules().iter().map(|rule| rule.host());
-        let of_tls = ingress
-            .spec()
-            .tls()
-            .iter()
-            .flat_map(|tls| tls.hosts().to_vec());
-        let hosts: BTreeSet<_> = of_rules
-            .chain(of_tls)
-            .filter(|host| !host.is_empty())
-            .collect();
-        hosts
-            .into_iter()
-            .flat_map(|host| [Claim::Host(host.into()), Claim::Below(wildcard(host))])
-            .collect()
+        let ingress = kontiki_rules::ingress::Ingress::deserialize(object).unwrap_or_default();
+        let hosts: BTreeSet<_> = claimed_hosts(&ingress).collect();
+        hosts.into_iter().flat_map(Claim::of_host).collect()
     }
 
     fn columns(&self) -> &[Column] {
@@ -217,15 +206,6 @@ fn rule(rule: networking_v1::IngressRule<'_>, path: &str, errors: &mut Vec<Field
     for (index, item) in paths.iter().enumerate() {
         http_path(item, &format!("{path}.http.paths[{index}]"), errors);
     }
-}
-
-/// The wildcard that covers a host. That of a wildcard is itself.
-pub(crate) fn wildcard(host: &str) -> Box<str> {
-    format!(
-        "*.{}",
-        host.split_once('.').map_or("", |(_, parent)| parent)
-    )
-    .into()
 }
 
 fn host_name(host: &str, path: String, errors: &mut Vec<FieldError>) {

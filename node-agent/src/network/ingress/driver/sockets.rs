@@ -3,11 +3,15 @@
 
 #![allow(clippy::disallowed_methods)]
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
 use kontiki_rules::ingress::{SOCKETS_ANNOTATION, by_age};
+use kontiki_rules::network::Protocol;
+use kontiki_rules::owners::{self, Owner, how_to_release};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, Resource as _, ResourceExt as _};
 use serde_json::json;
@@ -22,6 +26,7 @@ use crate::client::recorder::Recorder;
 use crate::config::AgentConfig;
 use crate::limits::{INGRESS_EVENTS_MAX, INGRESS_LISTEN_RETRY, INGRESS_REPORT_INTERVAL};
 use crate::network::desired::{self, Desired, Job};
+use crate::network::owners::NodeOwners;
 use crate::network::problems::{Problem, Problems};
 use crate::network::siblings::Siblings;
 
@@ -30,6 +35,7 @@ pub(crate) struct Sockets<'a> {
     node_name: String,
     node_address: IpAddr,
     desired: &'a Desired,
+    owners: &'a NodeOwners,
     ports: Vec<Port>,
     siblings: Siblings,
     reported: Option<Report>,
@@ -57,6 +63,7 @@ impl<'a> Sockets<'a> {
         client: Client,
         config: &AgentConfig,
         desired: &'a Desired,
+        owners: &'a NodeOwners,
         recorder: Recorder,
     ) -> Self {
         let port = |address: Option<SocketAddr>, is_encrypted| {
@@ -78,6 +85,7 @@ impl<'a> Sockets<'a> {
             node_name,
             node_address,
             desired,
+            owners,
             ports: ports.into_iter().flatten().collect(),
             siblings: Siblings(config.address_for_pods),
             reported: None,
@@ -104,9 +112,9 @@ impl<'a> Sockets<'a> {
             }
             for port in &mut self.ports {
                 if is_needed && claim.is_some() {
-                    port.open(self.desired);
+                    port.open(self.desired, self.owners);
                 } else {
-                    port.close(self.desired);
+                    port.close(self.desired, self.owners);
                 }
             }
             drop(starting.take());
@@ -188,12 +196,12 @@ impl<'a> Sockets<'a> {
     }
 }
 
-/// Removes what an earlier agent has reported, which would keep the ports from Services.
-pub(super) async fn withdraw(client: &Client, node: &Node) {
+/// For an agent without a proxy: removes the sockets that an earlier agent has reported.
+pub(crate) async fn withdraw(client: Client, node: &Node) {
     if node.annotations().contains_key(SOCKETS_ANNOTATION) {
         let name = node.name_any();
         retry("report that Ingresses are not served", || {
-            annotate(client, &name, None)
+            annotate(&client, &name, None)
         })
         .await;
     }
@@ -212,21 +220,24 @@ async fn annotate(
 }
 
 impl Port {
-    fn close(&mut self, desired: &Desired) {
+    fn close(&mut self, desired: &Desired, owners: &NodeOwners) {
         desired.close(&desired::Port::Ingress(self.address));
-        self.open = None;
+        if let Some(address) = self.open.take() {
+            owners.edit(|owners| owners.release(tcp(address)));
+        }
         self.failure = None;
     }
 
-    fn open(&mut self, desired: &Desired) {
+    fn open(&mut self, desired: &Desired, owners: &NodeOwners) {
         if self.open.is_some() {
             return;
         }
 
         let port = desired::Port::Ingress(self.address);
-        let socket = desired.socket(&port, || desired::listen_for_tcp(self.address));
+        let socket = desired.socket(&port, || listen(self.address, owners));
         match socket.and_then(|socket| Ok((desired::local_address(&socket)?, socket))) {
             Ok((address, socket)) => {
+                owners.edit(|owners| owners.take(tcp(address), Owner::Proxy));
                 tracing::info!(%address, "serving Ingresses");
                 let is_encrypted = self.is_encrypted;
                 desired.serve(port, Job::Ingress { is_encrypted }, Some(socket));
@@ -245,6 +256,23 @@ impl Port {
                 self.failure = Some(failure);
             }
         }
+    }
+}
+
+fn listen(address: SocketAddr, owners: &NodeOwners) -> io::Result<OwnedFd> {
+    let port = tcp(address);
+    if let Some(owner) = owners.read(|owners| owners.rival(port, &Owner::Proxy).cloned()) {
+        let why = format!("the port belongs to {owner}; {}", how_to_release());
+        return Err(io::Error::new(io::ErrorKind::AddrInUse, why));
+    }
+    desired::listen_for_tcp(address).inspect_err(|_| owners.note_refusal(port))
+}
+
+fn tcp(address: SocketAddr) -> owners::Port {
+    owners::Port {
+        protocol: Protocol::Tcp,
+        number: address.port(),
+        address: address.ip(),
     }
 }
 

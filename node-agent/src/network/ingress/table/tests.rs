@@ -195,6 +195,19 @@ fn another_namespace_gets_no_requests_for_a_host_unless_it_is_shared() {
     );
 }
 
+#[test]
+fn a_default_backend_beside_named_hosts_leaves_the_rest_to_whoever_asked_for_it() {
+    let mut other = ingress("other", OLD, Some("default"), "other.org /a Prefix a");
+    other.metadata.namespace = Some("other".to_owned());
+    let shop = ingress("shop", NEW, None, "- /own Prefix own");
+
+    let expected = "
+        other.org/x  default
+        else.org/own own
+        else.org/x   404";
+    check(&table(&[other, shop]), expected);
+}
+
 fn annotated(mut ingress: Ingress, annotations: &[(&str, &str)]) -> Ingress {
     let full = |(name, value): &(&str, &str)| {
         (

@@ -1,0 +1,133 @@
+//! The table as a Node has it, in JSON: `{"machine": ["0.0.0.0:22/TCP"], "namespace/shop": ["shop.org"]}`.
+//!
+//! It does not say what is in use. So an agent that starts gives each entry a whole grace period.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use super::{Entry, Name, Owner, Owners, Port};
+use crate::ingress::{SOCKETS_ANNOTATION, sockets};
+use crate::network::Protocol;
+use crate::network::limits::PUBLISHED_OWNERS_MAX;
+
+/// Annotation of a Node: its [`Owners`]. An administrator removes it to end the grace periods.
+pub const OWNERS_ANNOTATION: &str = "kontiki/owners";
+
+impl Owners {
+    /// The table of the Node that has these annotations. Skips what it cannot read.
+    pub fn of<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Self {
+        let text = annotation(OWNERS_ANNOTATION).unwrap_or_default();
+        let stored: BTreeMap<String, Vec<String>> = serde_json::from_str(text).unwrap_or_default();
+
+        let mut owners = Self::default();
+        for (key, items) in stored {
+            let Some(owner) = parse_owner(&key) else {
+                continue;
+            };
+            for item in items {
+                let entry = Entry::new(owner.clone(), 0);
+                if let Some(port) = parse_port(&item) {
+                    owners.ports.insert(port, entry);
+                } else {
+                    let name = item.parse().map_or(Name::Host(item), Name::Address);
+                    owners.names.insert(name, entry);
+                }
+            }
+        }
+
+        // An agent of the last release writes no table, but says where its proxy listens.
+        for socket in sockets(annotation(SOCKETS_ANNOTATION).unwrap_or_default()) {
+            let port = Port {
+                protocol: Protocol::Tcp,
+                number: socket.port(),
+                address: Ipv4Addr::UNSPECIFIED.into(),
+            };
+            if owners.is_free(port) {
+                owners.ports.insert(port, Entry::new(Owner::Proxy, 0));
+            }
+        }
+        owners
+    }
+
+    /// The value of the [`OWNERS_ANNOTATION`].
+    pub fn annotation(&self) -> String {
+        let ports = self.ports.iter();
+        let ports = ports.map(|(port, entry)| (&entry.owner, port.to_string()));
+        let names = self.names.iter().filter(|(_, entry)| !entry.is_evident);
+        let names = names.map(|(name, entry)| (&entry.owner, name.to_string()));
+
+        // The owners take turns, so that one with many entries displaces only its own.
+        let mut counts = BTreeMap::<&Owner, usize>::new();
+        let mut items: Vec<_> = ports
+            .chain(names)
+            .map(|(owner, item)| {
+                let count = counts.entry(owner).or_default();
+                *count += 1;
+                (*count, owner, item)
+            })
+            .collect();
+        items.sort_unstable();
+
+        let mut stored = BTreeMap::<String, Vec<String>>::new();
+        let mut size = "{}".len();
+        for (_, owner, item) in items {
+            let key = owner_key(owner);
+            if !stored.contains_key(&key) {
+                size += key.len() + r#""":[],"#.len();
+            }
+            size += item.len() + r#""","#.len();
+            if size > PUBLISHED_OWNERS_MAX {
+                break;
+            }
+            stored.entry(key).or_default().push(item);
+        }
+        serde_json::json!(stored).to_string()
+    }
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let socket = SocketAddr::new(self.address, self.number);
+        write!(formatter, "{socket}/{}", self.protocol)
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Address(address) => address.fmt(formatter),
+            Self::Host(host) => host.fmt(formatter),
+        }
+    }
+}
+
+fn parse_port(text: &str) -> Option<Port> {
+    let (socket, protocol) = text.split_once('/')?;
+    let socket: SocketAddr = socket.parse().ok()?;
+    Some(Port {
+        protocol: Protocol::parse(Some(protocol)),
+        number: socket.port(),
+        address: socket.ip(),
+    })
+}
+
+fn owner_key(owner: &Owner) -> String {
+    match owner {
+        Owner::Kontiki => "kontiki".to_owned(),
+        Owner::Proxy => "ingress".to_owned(),
+        Owner::Machine => "machine".to_owned(),
+        Owner::Namespace(name) => format!("namespace/{name}"),
+        Owner::Pods(name) => format!("pods/{name}"),
+    }
+}
+
+fn parse_owner(key: &str) -> Option<Owner> {
+    match key.split_once('/') {
+        None if key == "ingress" => Some(Owner::Proxy),
+        None if key == "machine" => Some(Owner::Machine),
+        Some(("namespace", name)) => Some(Owner::Namespace(name.to_owned())),
+        Some(("pods", name)) => Some(Owner::Pods(name.to_owned())),
+        _ => None,
+    }
+}

@@ -1,0 +1,140 @@
+use super::*;
+use crate::ingress::SOCKETS_ANNOTATION;
+use crate::network::limits::PUBLISHED_OWNERS_MAX;
+
+fn tcp(address: &str, number: u16) -> Port {
+    Port {
+        protocol: Protocol::Tcp,
+        number,
+        address: address.parse().unwrap(),
+    }
+}
+
+fn services(namespace: &str) -> Owner {
+    Owner::Namespace(namespace.to_owned())
+}
+
+fn pods(namespace: &str) -> Owner {
+    Owner::Pods(namespace.to_owned())
+}
+
+fn restarted(owners: &Owners) -> Owners {
+    let text = owners.annotation();
+    Owners::of(|key| (key == OWNERS_ANNOTATION).then_some(&text))
+}
+
+fn wait(owners: &mut Owners, minutes: u32) {
+    (0..minutes).for_each(|_| owners.age());
+}
+
+#[test]
+fn an_idle_port_is_kept_from_others_for_the_grace_period() {
+    let port = tcp("0.0.0.0", 80);
+    for (owner, claimant, is_kept) in [
+        (pods("shop"), services("other"), true),
+        (services("shop"), services("other"), true),
+        (services("shop"), pods("other"), true),
+        (services("shop"), Owner::Proxy, true),
+        (Owner::Machine, services("other"), true),
+        (Owner::Machine, Owner::Proxy, true),
+        (Owner::Machine, pods("other"), false),
+        (pods("shop"), pods("other"), false),
+        (pods("shop"), services("shop"), false),
+    ] {
+        let mut owners = Owners::default();
+        owners.take(port, owner.clone());
+        wait(&mut owners, 3 * OWNER_GRACE_MINUTES);
+        owners.release(port);
+        wait(&mut owners, OWNER_GRACE_MINUTES);
+
+        let expected = is_kept.then_some(&owner);
+        assert_eq!(owners.rival(port, &claimant), expected, "{claimant:?}");
+        assert_eq!(restarted(&owners).rival(port, &claimant), expected);
+        owners.age();
+        assert!(owners.is_free(port), "{owner:?}");
+    }
+}
+
+#[test]
+fn a_port_of_all_addresses_overlaps_with_that_of_each() {
+    let mut owners = Owners::default();
+    owners.take(tcp("192.0.2.1", 80), services("shop"));
+    owners.take(tcp("::", 81), services("shop"));
+
+    let udp = Port {
+        protocol: Protocol::Udp,
+        ..tcp("192.0.2.1", 80)
+    };
+    for (port, is_free) in [
+        (tcp("0.0.0.0", 80), false),
+        (tcp("192.0.2.2", 80), true),
+        (tcp("192.0.2.2", 81), false),
+        (udp, true),
+    ] {
+        assert_eq!(restarted(&owners).is_free(port), is_free, "{port}");
+    }
+}
+
+#[test]
+fn the_proxy_keeps_its_ports_until_it_is_retired_or_an_administrator_acts() {
+    let port = tcp("192.0.2.1", 80);
+    let mut owners = Owners::of(|key| (key == SOCKETS_ANNOTATION).then_some("192.0.2.1:80"));
+    wait(&mut owners, 3 * OWNER_GRACE_MINUTES);
+    owners.retire_proxy(|port| port.number == 80);
+    assert_eq!(owners.rival(port, &pods("shop")), Some(&Owner::Proxy));
+
+    let mut retired = owners.clone();
+    retired.retire_proxy(|_| false);
+    owners.forget_idle();
+    assert!(retired.is_free(port) && owners.is_free(port));
+}
+
+#[test]
+fn a_socket_of_the_machine_displaces_no_owner() {
+    let [ssh, held, closing, random] = [22, 80, 81, 40_000].map(|number| tcp("0.0.0.0", number));
+    let mut owners = Owners::default();
+    owners.take(held, services("shop"));
+    owners.take(closing, services("shop"));
+    owners.release(closing);
+
+    owners.observe(&[ssh, held, closing, random].into(), |port| *port != random);
+
+    assert_eq!(
+        owners.annotation(),
+        r#"{"machine":["0.0.0.0:22/TCP"],"namespace/shop":["0.0.0.0:80/TCP","0.0.0.0:81/TCP"]}"#
+    );
+}
+
+#[test]
+fn a_host_is_written_down_only_while_ingresses_do_not_show_its_owner() {
+    let used = |namespace: &str, is_evident| Use {
+        name: Name::Host("shop.org".to_owned()),
+        namespace: namespace.to_owned(),
+        is_evident,
+    };
+    let mut owners = Owners::default();
+    let kept = r#"{"namespace/shop":["shop.org"]}"#;
+
+    owners.set_hosts(&[used("shop", true)]);
+    assert_eq!(owners.annotation(), "{}");
+
+    owners.set_hosts(&[used("other", true)]);
+    assert_eq!(owners.annotation(), kept);
+
+    owners.set_hosts(&[used("other", true), used("shop", false)]);
+    wait(&mut owners, 3 * OWNER_GRACE_MINUTES);
+    assert_eq!(owners.annotation(), kept);
+}
+
+#[test]
+fn an_owner_with_many_entries_crowds_out_only_its_own() {
+    let mut owners = Owners::default();
+    for number in 1..20_000 {
+        owners.take(tcp("192.0.2.1", number), services("greedy"));
+    }
+    let last = tcp("192.0.2.1", 60_000);
+    owners.take(last, services("shop"));
+
+    assert!(owners.annotation().len() <= PUBLISHED_OWNERS_MAX);
+    assert!(!restarted(&owners).is_free(last));
+}
