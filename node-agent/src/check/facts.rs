@@ -16,6 +16,7 @@ use crate::network::services::kernel::ServiceRules;
 use crate::runtime::network::firewall::{BaseChain, base_chains, obstacle};
 use crate::runtime::network::iptables::{Filter, drops_by_default};
 use crate::runtime::network::netlink::Tunnel;
+use crate::runtime::network::port_filter::PortFilter;
 use crate::runtime::network::tunnels::VXLAN_PORT;
 use crate::runtime::{Netlink, is_clock_synchronised, unshare_network_of_thread};
 
@@ -209,6 +210,9 @@ fn missing_modules() -> Vec<MissingModules> {
             let veth = connect_veth(&mut netlink);
             probe("bridge veth", "pods get no interface", veth);
 
+            let filter = filter_loopback(&mut netlink);
+            probe("sch_ingress cls_bpf", "pods can forge addresses", filter);
+
             let rules = ServiceRules::new(PROBE_BRIDGE, &[Family::V4]).replace(&[]);
             let nat = "nf_tables nft_chain_nat nft_masq nft_fib_ipv4 nft_reject_ipv4";
             probe(nat, "Services do not work", rules);
@@ -233,4 +237,14 @@ fn connect_veth(netlink: &mut Netlink) -> io::Result<()> {
     let namespace = std::fs::File::open("/proc/thread-self/ns/net")?;
     let bridge = netlink.index(PROBE_BRIDGE)?.unwrap_or_default();
     netlink.create_veth("node", bridge, "pod", namespace.as_fd())
+}
+
+fn filter_loopback(netlink: &mut Netlink) -> io::Result<()> {
+    let filter = PortFilter {
+        mac: [0; 6],
+        addresses: &[],
+        gateway_mac: [0; 6],
+    };
+    let loopback = netlink.index("lo")?.unwrap_or_default();
+    filter.attach(netlink, loopback)
 }

@@ -6,7 +6,7 @@
 //!
 //! Pods send everything to the node, which routes it: so the node sees all answers, also those
 //! between its own pods, and can undo its changes to a connection. Traffic that leaves the pod
-//! network is masqueraded.
+//! network is masqueraded. Each veth [admits](port_filter) only its own pod's addresses.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -20,6 +20,7 @@ pub(crate) mod iptables;
 pub(crate) mod netlink;
 pub(crate) mod nftables;
 mod partition;
+pub(crate) mod port_filter;
 mod repair;
 pub(crate) mod sysctls;
 pub(crate) mod tunnels;
@@ -29,8 +30,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Once, OnceLock};
 
 use kontiki_rules::network::{Family, Network, Networks};
 use parking_lot::Mutex;
@@ -43,6 +44,7 @@ use self::ipam::Ipam;
 pub use self::netlink::Netlink;
 use self::nftables::Socket;
 pub use self::partition::{ImpairedNetwork, Impairment, Partition};
+use self::port_filter::PortFilter;
 use self::sysctls::set;
 pub use self::virtual_address::hold_address;
 use super::error::RuntimeError;
@@ -247,13 +249,19 @@ impl NodeNetwork {
         let name = interface_name(&self.bridge, first.address);
         let namespace = std::os::fd::AsFd::as_fd(&namespace);
         let mtu = self.mtu.load(Ordering::Relaxed);
-        match netlink.create_veth_with_mtu(&name, bridge, POD_INTERFACE, namespace, mtu) {
+        let ips: Vec<_> = addresses.iter().map(|pod| pod.address).collect();
+        // The fixed neighbour entry of an IPv6 address follows from that address alone.
+        let mac = stable_mac(&ips[ips.len() - 1].to_string());
+        let create = |netlink: &mut Netlink| {
+            netlink.create_veth_with(&name, bridge, POD_INTERFACE, namespace, mtu, Some(mac))
+        };
+        match create(&mut netlink) {
             // The kernel has not deleted the veth of the last pod with this address yet.
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
                 if let Some(old) = netlink.index(&name)? {
                     unless_gone(netlink.delete_link(old))?;
                 }
-                netlink.create_veth_with_mtu(&name, bridge, POD_INTERFACE, namespace, mtu)?;
+                create(&mut netlink)?;
             }
             result => result?,
         }
@@ -261,17 +269,59 @@ impl NodeNetwork {
         let index = netlink
             .index(&name)?
             .ok_or_else(|| io::Error::other(format!("interface {name} disappeared")))?;
+        // While the port is down, the kernel need not wait for packets that are under way.
+        self.filter(&mut netlink, index, mac, &ips)?;
         self.ports.lock().insert(index);
         netlink.set_up_port(index, sysctls::ports_need_isolation())?;
-        for &Address { address, .. } in addresses {
+        for address in ips {
             if address.is_ipv6() {
-                netlink.set_neighbour(bridge, address, stable_mac(&address.to_string()))?;
+                netlink.set_neighbour(bridge, address, mac)?;
             } else {
                 // The ARP cache may have the MAC of a pod that has just had this address.
                 netlink.delete_neighbour(bridge, address)?;
             }
         }
         netlink.set_up(index)
+    }
+
+    /// Filters the port of a pod that release 0.6.0 has started, with a random MAC and under another
+    /// name. Any other port keeps its filters.
+    pub(super) fn adopt(&self, shim_pid: u32, addresses: &[IpAddr]) -> io::Result<()> {
+        if self.has_cni || addresses.is_empty() {
+            return Ok(());
+        }
+
+        let mut netlink = Netlink::open()?;
+        let Some(pair) = netlink.pair_to(shim_pid, is_port)? else {
+            return Ok(());
+        };
+        unless_gone(self.filter(&mut netlink, pair.index, pair.peer_mac, addresses))
+    }
+
+    fn filter(
+        &self,
+        netlink: &mut Netlink,
+        port: u32,
+        mac: [u8; 6],
+        addresses: &[IpAddr],
+    ) -> io::Result<()> {
+        static WARNING: Once = Once::new();
+
+        let filter = PortFilter {
+            mac,
+            addresses,
+            gateway_mac: stable_mac(&self.bridge),
+        };
+        match filter.attach(netlink, port) {
+            // An upgrade must not leave such a machine without pods. `kontiki check` reports it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                WARNING.call_once(|| {
+                    tracing::warn!("without sch_ingress and cls_bpf, pods can forge addresses");
+                });
+                Ok(())
+            }
+            result => result,
+        }
     }
 
     /// Takes down the veth of the pod with this first address, if there still is one.
@@ -289,7 +339,11 @@ impl NodeNetwork {
     /// Deletes the bridge, the firewall rules and the routes to other nodes.
     pub(super) fn tear_down(&self) -> io::Result<()> {
         // These fail only if the kernel has no nf_tables, and then there are no rules.
-        for name_of in [table_name, services_table_name, policies_table_name] {
+        for name_of in [
+            table_name,
+            services_table_name,
+            policies_table_name,
+        ] {
             let _ = Socket::open()
                 .and_then(|socket| nftables::remove_tables(&socket, &name_of(&self.bridge)));
         }
@@ -349,9 +403,6 @@ pub(super) fn configure_pod(addresses: &[Address]) -> io::Result<()> {
         set(family, scope, "accept_redirects", "0")?;
     }
 
-    if let Some(pod) = ipv6 {
-        netlink.set_mac(interface, stable_mac(&pod.address.to_string()))?;
-    }
     netlink.set_up(interface)?;
     for Address {
         address, gateway, ..
@@ -362,8 +413,7 @@ pub(super) fn configure_pod(addresses: &[Address]) -> io::Result<()> {
         netlink.add_default_route(interface, *gateway)?;
     }
 
-    // Both sides have fixed entries, because any pod with NET_RAW can forge neighbour
-    // advertisements.
+    // Both sides have fixed entries, so that neither depends on neighbour discovery.
     ipv6.map_or(Ok(()), |pod| {
         netlink.set_neighbour(interface, pod.gateway, pod.gateway_mac)
     })
@@ -380,6 +430,15 @@ fn make_bridge(name: &str, networks: Networks) -> io::Result<u32> {
         .index(name)?
         .ok_or_else(|| io::Error::other("the bridge disappeared"))?;
 
+    // The filters of the ports admit no other gateway.
+    let mac = stable_mac(name);
+    if netlink
+        .link_attribute(index, libc::IFLA_ADDRESS)?
+        .as_deref()
+        != Some(&mac[..])
+    {
+        netlink.set_mac(index, mac)?;
+    }
     // One sysctl rules out isolation, but would hide the other family from NetworkPolicies.
     netlink.filter_bridge(index, !sysctls::ports_need_isolation())?;
     sysctls::carry_pods(name)?;
@@ -478,6 +537,47 @@ mod tests {
 
         network.connect(shim, &addresses).unwrap();
         assert_eq!(ports(), [true]);
+    }
+
+    #[test]
+    fn the_port_of_an_earlier_release_gets_filters_for_the_mac_that_its_pod_has() {
+        if crate::runtime::unshare_network_of_thread().is_err() {
+            return eprintln!("skipped: needs root");
+        }
+        let run_dir = tempfile::tempdir().unwrap();
+        let network = NodeNetwork::new("br0", false, run_dir.path());
+
+        std::thread::scope(|scope| {
+            // This thread stands for the shim, but its socket belongs to the node.
+            scope.spawn(|| {
+                let mut netlink = Netlink::open().unwrap();
+                let node = std::fs::File::open("/proc/thread-self/ns/net").unwrap();
+                crate::runtime::unshare_network_of_thread().unwrap();
+                let pod = std::fs::File::open("/proc/thread-self/ns/net").unwrap();
+                let shim = rustix::thread::gettid().as_raw_pid().cast_unsigned();
+
+                let name = "kp0123456789ab";
+                let mac = Some([2, 1, 2, 3, 4, 5]);
+                let pod = std::os::fd::AsFd::as_fd(&pod);
+                netlink
+                    .create_veth_with(name, 0, "renamed", pod, 1500, mac)
+                    .unwrap();
+                let pair = netlink.pair_to(shim, is_port).unwrap().unwrap();
+                assert_eq!(Some(pair.peer_mac), mac);
+
+                let adopt = || {
+                    let node = std::os::fd::AsFd::as_fd(&node);
+                    rustix::thread::move_into_link_name_space(node, None).unwrap();
+                    network.adopt(shim, &[IpAddr::from([10, 1, 0, 2])]).unwrap();
+                    network.adopt(shim, &[IpAddr::from([10, 1, 0, 2])]).unwrap();
+                    let mut tc = std::process::Command::new("tc");
+                    tc.args(["filter", "show", "dev", name, "ingress"]).output()
+                };
+                let shown = std::thread::scope(|scope| scope.spawn(adopt).join());
+                let shown = String::from_utf8(shown.unwrap().unwrap().stdout).unwrap();
+                assert_eq!(shown.matches("direct-action").count(), 1, "{shown}");
+            });
+        });
     }
 
     #[test]

@@ -13,6 +13,7 @@ use kontiki_node_agent::network::services::host_ports::host_ports;
 use kontiki_node_agent::network::services::kernel::ServiceRules;
 use kontiki_node_agent::network::services::routes::{NodeView, Route, routes};
 use kontiki_node_agent::network::services::{Frontend, ServiceName};
+use kontiki_node_agent::runtime::Netlink;
 use kontiki_node_agent::runtime::plan::Sandbox;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
@@ -370,5 +371,34 @@ fn pods_do_not_reach_their_neighbours_without_the_node() {
         });
         cluster.is_cut_off("api", "db");
         cluster.reaches("web", "db");
+    });
+}
+
+#[test]
+fn a_pod_cannot_pass_a_policy_with_the_address_of_its_neighbour() {
+    Cluster::run(|mut cluster| {
+        let mut policy = only("web");
+        policy["ingress"][0]["ports"] = json!([]);
+        cluster.set("db", Some(&policy));
+        let victim = cluster.inside("db", || UdpSocket::bind(("0.0.0.0", 5000)).unwrap());
+        let target = SocketAddr::new(cluster.address("db"), 5000);
+        let allowed = cluster.address("web");
+
+        cluster.inside("api", move || {
+            let mut netlink = Netlink::open().unwrap();
+            let interface = netlink.index("eth0").unwrap().unwrap();
+            netlink.add_address(interface, allowed, 32).unwrap();
+        });
+        // The first datagram makes the pod find its gateway under its own address.
+        assert!(!cluster.datagram_returns("api", "db", SILENCE_TIMEOUT));
+
+        for pod in ["api", "web"] {
+            let socket = cluster.inside(pod, move || UdpSocket::bind((allowed, 0)).unwrap());
+            socket.send_to(pod.as_bytes(), target).unwrap();
+        }
+        let mut sender = [0; 3];
+        victim.set_read_timeout(Some(TIMEOUT)).unwrap();
+        victim.recv(&mut sender).unwrap();
+        assert_eq!(&sender, b"web");
     });
 }

@@ -254,6 +254,11 @@ impl Inner {
             Some((connection, version)) => {
                 let shim = ShimProcess::open(sandbox.shim_pid)?;
                 self.supervise(plan.clone(), shim, version, connection);
+
+                let addresses: Vec<_> = sandbox.ip.into_iter().chain(sandbox.second_ip).collect();
+                if let Err(error) = self.network.adopt(sandbox.shim_pid, &addresses) {
+                    tracing::warn!(%error, pod_uid, "cannot filter the pod's interface");
+                }
             }
             // Without their shim, nothing supervises the pod's processes.
             None => self.kill_pod(&pod_uid, plan.qos).await,

@@ -5,10 +5,12 @@
 //! Attributes are picked with [`find`]: the crate refuses a whole message for one attribute that it
 //! cannot parse, and those change with the kernel.
 //!
-//! The framing here also serves nf_tables, conntrack and WireGuard.
+//! The framing here also serves nf_tables, conntrack, WireGuard and xfrm.
 
 mod notices;
+mod peers;
 mod routes;
+mod traffic_control;
 mod wireguard;
 
 use std::io;
@@ -34,6 +36,7 @@ pub(crate) use self::notices::{Notices, bind_as_agent};
 pub(crate) use self::routes::{
     Link, PROTOCOL, Route, Tunnel, Via, ip, split_address, split_link, split_route,
 };
+pub(crate) use self::traffic_control::Passage;
 pub(crate) use self::wireguard::WireGuard;
 
 const IPV4_BITS: u8 = 32;
@@ -90,20 +93,23 @@ impl Netlink {
         peer_name: &str,
         peer_namespace: BorrowedFd<'_>,
     ) -> io::Result<()> {
-        self.create_veth_with_mtu(name, bridge, peer_name, peer_namespace, ETHERNET_MTU)
+        self.create_veth_with(name, bridge, peer_name, peer_namespace, ETHERNET_MTU, None)
     }
 
-    pub(crate) fn create_veth_with_mtu(
+    pub(crate) fn create_veth_with(
         &mut self,
         name: &str,
         bridge: u32,
         peer_name: &str,
         peer_namespace: BorrowedFd<'_>,
         mtu: u32,
+        peer_mac: Option<[u8; 6]>,
     ) -> io::Result<()> {
         let mut peer = LinkMessage::default();
         let namespace = NetNsFd(peer_namespace.as_raw_fd());
         peer.attributes = vec![IfName(peer_name.to_owned()), Mtu(mtu), namespace];
+        peer.attributes
+            .extend(peer_mac.map(|mac| Address(mac.into())));
 
         let data = InfoData::Veth(vec![InfoVeth::Peer(peer)]);
         let veth = info(InfoKind::Veth, Some(data));

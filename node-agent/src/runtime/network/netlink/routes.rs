@@ -51,19 +51,30 @@ pub(crate) struct Link {
     pub is_retired: bool,
     /// The bridge of which it is a port.
     pub bridge: Option<u32>,
+    pub peer: Option<Peer>,
+}
+
+/// The other end of a veth, in another network namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Peer {
+    pub namespace: u32,
+    pub index: u32,
 }
 
 impl Link {
     /// Parses a `struct ifinfomsg` and its attributes.
     pub(crate) fn parse(message: &[u8]) -> Option<Self> {
         let (header, rest) = split_link(message)?;
+        let value = |kind| find(rest, &[kind]).and_then(number);
+        let peer = value(libc::IFLA_LINK_NETNSID).zip(value(libc::IFLA_LINK));
         Some(Self {
             index: header.index,
             name: text(find(rest, &[libc::IFLA_IFNAME])?),
             is_up: header.flags.contains(LinkFlags::Up),
             is_retired: find(rest, &[libc::IFLA_IFALIAS])
                 .is_some_and(|it| text(it) == super::RETIRED),
-            bridge: find(rest, &[libc::IFLA_MASTER]).and_then(number),
+            bridge: value(libc::IFLA_MASTER),
+            peer: peer.map(|(namespace, index)| Peer { namespace, index }),
         })
     }
 }
@@ -444,6 +455,6 @@ pub(crate) fn ip(bytes: &[u8]) -> Option<IpAddr> {
         .ok()
 }
 
-fn number(bytes: &[u8]) -> Option<u32> {
+pub(super) fn number(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_ne_bytes(bytes.try_into().ok()?))
 }
