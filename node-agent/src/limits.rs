@@ -283,6 +283,8 @@ pub const POLICY_EVENTS_AT_ONCE: usize = 1024;
 pub const POLICY_PORTS_PER_NAME_MAX: usize = 8;
 /// Delay before the rules of network policies are written again, after the kernel has refused them.
 pub const POLICY_RULES_RETRY: Duration = Duration::from_secs(5);
+/// After a flush, the rules of Services wait this long for those of policies, and then retry later.
+pub(crate) const POLICY_RULES_AWAITED: Duration = Duration::from_secs(2);
 
 /// Changes of nodes that are written to the kernel at once. Further ones follow.
 pub const NODE_EVENTS_AT_ONCE: usize = 1024;

@@ -14,6 +14,7 @@ use crate::io::{file_system, id_map, machine};
 use crate::network::routes::{Family, Network};
 use crate::network::services::kernel::ServiceRules;
 use crate::runtime::network::firewall::{BaseChain, base_chains, obstacle};
+use crate::runtime::network::interlock::open_blocks;
 use crate::runtime::network::iptables::{Filter, drops_by_default};
 use crate::runtime::network::netlink::Tunnel;
 use crate::runtime::network::port_filter::PortFilter;
@@ -212,6 +213,13 @@ fn missing_modules() -> Vec<MissingModules> {
 
             let filter = filter_loopback(&mut netlink);
             probe("sch_ingress cls_bpf", "pods can forge addresses", filter);
+
+            let blocks = open_blocks(PROBE_BRIDGE).map(drop);
+            probe(
+                "xfrm_user",
+                "a reload of the firewall opens isolated pods",
+                blocks,
+            );
 
             let rules = ServiceRules::new(PROBE_BRIDGE, &[Family::V4]).replace(&[]);
             let nat = "nf_tables nft_chain_nat nft_masq nft_fib_ipv4 nft_reject_ipv4";

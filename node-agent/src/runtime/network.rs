@@ -15,6 +15,7 @@ pub(crate) mod boundary_rules;
 mod cni;
 mod delay;
 pub(crate) mod firewall;
+pub(crate) mod interlock;
 mod ipam;
 pub(crate) mod iptables;
 pub(crate) mod netlink;
@@ -338,11 +339,15 @@ impl NodeNetwork {
 
     /// Deletes the bridge, the firewall rules and the routes to other nodes.
     pub(super) fn tear_down(&self) -> io::Result<()> {
+        if let Err(error) = interlock::Interlock::new(&self.bridge).unblock_all() {
+            tracing::warn!(%error, "cannot remove the xfrm policies of isolated pods");
+        }
         // These fail only if the kernel has no nf_tables, and then there are no rules.
         for name_of in [
             table_name,
             services_table_name,
             policies_table_name,
+            interlock_table_name,
         ] {
             let _ = Socket::open()
                 .and_then(|socket| nftables::remove_tables(&socket, &name_of(&self.bridge)));
@@ -499,6 +504,10 @@ pub(crate) fn services_table_name(bridge: &str) -> String {
 
 pub(crate) fn policies_table_name(bridge: &str) -> String {
     format!("{}_policies", table_name(bridge))
+}
+
+pub(crate) fn interlock_table_name(bridge: &str) -> String {
+    format!("{}_interlock", table_name(bridge))
 }
 
 #[cfg(test)]

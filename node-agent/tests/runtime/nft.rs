@@ -69,7 +69,7 @@ fn in_new_network<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 }
 
 #[track_caller]
-fn nft(words: &[&str], input: &str) -> String {
+pub(crate) fn nft(words: &[&str], input: &str) -> String {
     let program = std::env::var_os("KONTIKI_TEST_NFT").unwrap_or_else(|| "nft".into());
     let mut command = Command::new(program);
     command.args(words).stdin(Stdio::piped());

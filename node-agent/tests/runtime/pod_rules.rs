@@ -402,3 +402,37 @@ fn a_pod_cannot_pass_a_policy_with_the_address_of_its_neighbour() {
         assert_eq!(&sender, b"web");
     });
 }
+
+#[test]
+fn isolated_pods_stay_closed_without_their_rules() {
+    Cluster::run(|mut cluster| {
+        let silent =
+            json!({"podSelector": {"matchLabels": {"app": "db"}}, "policyTypes": ["Egress"]});
+        cluster.set("db", Some(&only("web")));
+        cluster.set("silent", Some(&silent));
+
+        // The tables of other tests stay.
+        let prefix = format!("kontiki_{}", cluster.bridge.replace('-', "_"));
+        let tables = ["policies", "interlock"].map(|it| format!("table ip {prefix}_{it}"));
+        let flush = tables
+            .each_ref()
+            .map(|it| format!("delete {it}\n"))
+            .concat();
+        crate::nft::nft(&["--file", "-"], &flush);
+
+        cluster.is_cut_off("api", "db");
+        cluster.is_cut_off("db", "api");
+        cluster.reaches("api", "web");
+        TcpStream::connect_timeout(&(cluster.address("db"), PORT).into(), TIMEOUT).unwrap();
+        let mut services = ServiceRules::new(&cluster.bridge, &Family::BOTH);
+        assert!(services.replace(&[]).is_err(), "a Service would lead there");
+
+        // A new agent restores the rules, and another finds no policy left.
+        let mut rules = PolicyRules::new(&cluster.bridge);
+        rules.replace(&cluster.table.contents()).unwrap();
+        services.replace(&[]).unwrap();
+        cluster.reaches("web", "db");
+        PolicyRules::new(&cluster.bridge).remove().unwrap();
+        cluster.reaches("api", "db");
+    });
+}

@@ -372,3 +372,37 @@ fn datagrams_leave_an_endpoint_that_went_while_no_agent_ran() {
         }
     });
 }
+
+#[test]
+fn datagrams_leave_a_service_that_went_while_no_agent_ran() {
+    Cluster::run(|mut cluster| {
+        let spec = spec(&json!({"ports": [{"port": 5353, "protocol": "UDP"}]}));
+        let endpoint = UdpSocket::bind("127.0.0.1:0").unwrap();
+        cluster.set(&spec, &[endpoint.local_addr().unwrap()]);
+        let client = UdpSocket::bind("0.0.0.0:0").unwrap();
+        client.send_to(b"first", (ADDRESS, 5353)).unwrap();
+
+        let mut successor = ServiceRules::new("br-test", &Family::BOTH);
+        successor.replace(&[]).unwrap();
+
+        // Without DNAT, the address is one of the loopback interface.
+        let unserved = UdpSocket::bind((ADDRESS, 5353)).unwrap();
+        let timeout = Some(Duration::from_secs(5));
+        unserved.set_read_timeout(timeout).unwrap();
+        client.send_to(b"second", (ADDRESS, 5353)).unwrap();
+        assert_eq!(unserved.recv(&mut [0; 16]).unwrap(), 6);
+    });
+}
+
+#[test]
+fn a_masqueraded_packet_loses_the_mark_that_a_tunnel_would_inherit() {
+    Cluster::run(|mut cluster| {
+        cluster.set(&spec(&json!({})), &[server(b'a')]);
+        let rules = "table ip carrier {
+            chain before { type filter hook output priority 0; tcp flags == syn mark set 0x4001; }
+            chain after { type filter hook postrouting priority 200; mark 0x4001 drop; }
+        }";
+        crate::nft::nft(&["--file", "-"], rules);
+        assert_eq!(ask(&mut connect(80).unwrap()), b'a');
+    });
+}

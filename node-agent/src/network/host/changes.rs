@@ -42,7 +42,7 @@ impl Changed {
         };
 
         match text(table).strip_prefix(&table_name(bridge)) {
-            Some("" | "_services" | "_policies") => self.own_rules = true,
+            Some("" | "_services" | "_policies" | "_interlock") => self.own_rules = true,
             // Programs such as fail2ban change their sets all the time.
             _ => {
                 self.firewall |=

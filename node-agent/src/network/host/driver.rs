@@ -138,7 +138,7 @@ impl Host {
                     None => changed.links = true,
                 },
             }
-            // Until its tables are back, NetworkPolicies block nothing.
+            // Until its tables are back, Services and isolated pods get no packets.
             if changed.own_rules {
                 return changed;
             }

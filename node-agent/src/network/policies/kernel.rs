@@ -7,10 +7,14 @@
 //!
 //! Services are translated before. So the rules see the pod and port that a connection really goes
 //! to, and the address of the pod that it comes from.
+//!
+//! If another program deletes the rules, the [`interlock`] keeps the isolated pods closed.
 
 mod numbers;
 
+use std::collections::BTreeSet;
 use std::io;
+use std::net::IpAddr;
 
 use kontiki_rules::network::octets;
 
@@ -19,13 +23,14 @@ use super::chains::{Action, Chain, Kind, Match, Name};
 use super::rules::Direction;
 use super::table::{Changes, Element};
 use crate::network::services::kernel::{commit, port_key, protocol_number};
+use crate::runtime::network::interlock::{self, Interlock};
 use crate::runtime::network::nftables::Field::{Address, Number, Port, Protocol};
 use crate::runtime::network::nftables::Side::{self, Destination, Source};
 use crate::runtime::network::nftables::{
     Element as Entry, ElementValue, Expression as E, Hook, Socket, Transaction, Value, Verdict,
-    protocol_and_port,
+    connection_has, is_answer, protocol_and_port,
 };
-use crate::runtime::network::{kernel_families, policies_table_name};
+use crate::runtime::network::{interlock_table_name, kernel_families, policies_table_name};
 
 const INGRESS: &str = "ingress";
 const EGRESS: &str = "egress";
@@ -38,6 +43,8 @@ const NAMED_PORTS: &str = "named-ports";
 #[derive(Debug)]
 pub struct PolicyRules {
     table: String,
+    interlock_table: String,
+    interlock: Interlock,
     numbers: Numbers,
     socket: Option<Socket>,
 }
@@ -48,6 +55,8 @@ impl PolicyRules {
     pub fn new(bridge: &str) -> Self {
         Self {
             table: policies_table_name(bridge),
+            interlock_table: interlock_table_name(bridge),
+            interlock: Interlock::new(bridge),
             numbers: Numbers::default(),
             socket: None,
         }
@@ -61,7 +70,15 @@ impl PolicyRules {
     pub fn replace(&mut self, contents: &Changes) -> io::Result<()> {
         self.numbers = Numbers::default();
         self.numbers.acquire(contents);
-        self.write(|transaction, numbers| {
+        let pods = isolated(&contents.added);
+        let freed = &self.interlock.blocked()? - &pods;
+        self.interlock.unblock(&freed)?;
+
+        let mark = |transaction: &mut Transaction<'_>| {
+            interlock::create_table(transaction);
+            interlock::change_table(transaction, &BTreeSet::new(), &pods);
+        };
+        self.write(mark, |transaction, numbers| {
             transaction.delete_table();
             transaction.create_table();
             transaction.create_set(INGRESS, &[Address], &Value::Verdict);
@@ -78,16 +95,24 @@ impl PolicyRules {
             create_hook(transaction, "sent", EGRESS, Source);
             create_hook(transaction, "received", INGRESS, Destination);
             add(transaction, contents, numbers);
-        })
+        })?;
+        self.interlock.block(&pods)
     }
 
     /// # Errors
     /// If another program has changed the table. It has to be replaced then.
     pub fn change(&mut self, changes: &Changes) -> io::Result<()> {
+        let freed = isolated(&changes.removed);
+        let pods = isolated(&changes.added);
+        self.interlock.unblock(&(&freed - &pods))?;
+
         self.numbers.acquire(changes);
-        let written = self.write(|transaction, numbers| add(transaction, changes, numbers));
+        let written = self.write(
+            |transaction| interlock::change_table(transaction, &freed, &pods),
+            |transaction, numbers| add(transaction, changes, numbers),
+        );
         self.numbers.release(changes);
-        written
+        written.and_then(|()| self.interlock.block(&pods))
     }
 
     /// Deletes the table if there is one.
@@ -96,16 +121,35 @@ impl PolicyRules {
     /// If the kernel has no nf_tables, and so no rules either.
     pub fn remove(&mut self) -> io::Result<()> {
         self.numbers = Numbers::default();
-        self.write(|transaction, _| transaction.delete_table())
+        self.interlock.unblock_all()?;
+        self.write(
+            |transaction| transaction.delete_table(),
+            |transaction, _| transaction.delete_table(),
+        )
     }
 
-    fn write(&mut self, fill: impl Fn(&mut Transaction<'_>, &Numbers)) -> io::Result<()> {
+    /// `mark` changes the interlock's table, and `fill` that of the policies, both at once.
+    fn write(
+        &mut self,
+        mark: impl Fn(&mut Transaction<'_>),
+        fill: impl Fn(&mut Transaction<'_>, &Numbers),
+    ) -> io::Result<()> {
         kernel_families().into_iter().try_for_each(|family| {
             let mut transaction = Transaction::new(family, &self.table);
             fill(&mut transaction, &self.numbers);
+            transaction.switch_to(&self.interlock_table);
+            mark(&mut transaction);
             commit(transaction, &mut self.socket)
         })
     }
+}
+
+fn isolated(elements: &[Element]) -> BTreeSet<IpAddr> {
+    let pod = |element: &Element| match element {
+        Element::Itself(pod) => Some(*pod),
+        Element::Isolated(..) | Element::Member(..) | Element::Port(..) => None,
+    };
+    elements.iter().filter_map(pod).collect()
 }
 
 fn add(transaction: &mut Transaction<'_>, changes: &Changes, numbers: &Numbers) {
@@ -142,35 +186,11 @@ fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: Si
 
     // Packets of the client are always checked, so a connection ends when it is no longer allowed.
     // Answers are not.
-    let is_answer = [
-        E::Connection {
-            key: libc::NFT_CT_DIRECTION,
-            to: 0,
-        },
-        E::Equal {
-            from: 0,
-            value: &[1],
-        },
-    ];
-    transaction.add_rule(name, &[&is_answer[..], &accept].concat());
+    transaction.add_rule(name, &[&is_answer()[..], &accept].concat());
 
     // Errors about a connection.
     const RELATED: u32 = 1 << 2;
-    let is_related = [
-        E::Connection {
-            key: libc::NFT_CT_STATE,
-            to: 0,
-        },
-        E::Mask {
-            register: 0,
-            mask: RELATED,
-            flip: 0,
-        },
-        E::Different {
-            from: 0,
-            value: &[0; 4],
-        },
-    ];
+    let is_related = connection_has(libc::NFT_CT_STATE, RELATED);
     transaction.add_rule(name, &[&is_related[..], &accept].concat());
 
     let is_itself = [

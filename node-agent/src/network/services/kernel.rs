@@ -11,6 +11,7 @@
 //! knows the address wins.
 
 mod affinity;
+mod previous;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,12 +23,14 @@ use super::conntrack::{self, HandshakeSweeper, Stale};
 use super::table::{Changes, Element};
 use super::{Backend, Balance, Frontend, Origin, PrefixLengths, Protocol, Target};
 use crate::limits::SERVICE_CHAINS_ADDED_MAX;
+use crate::runtime::network::interlock::Interlock;
 use crate::runtime::network::iptables::HIDE_CLIENT;
 use crate::runtime::network::nftables::Field::{self, Address, Number, Port};
 use crate::runtime::network::nftables::Side::{Destination, Source};
 use crate::runtime::network::nftables::{
     Element as Entry, ElementValue, Expression as E, Hook, Socket, Transaction, Value, Verdict,
-    enclosing_network, interface, network_key, protocol_and_port,
+    change_mark, enclosing_network, has_mark, interface, is_protocol, network_key,
+    protocol_and_port,
 };
 use crate::runtime::network::services_table_name;
 
@@ -37,7 +40,7 @@ const CHOICES: &str = "choices";
 const ADDRESSES: &str = "addresses";
 const OWN_PODS: &str = "own-pods";
 const SOURCES: &str = "sources";
-const REFUSE: &str = "refuse";
+pub(crate) const REFUSE: &str = "refuse";
 
 const FRONTEND: [Field; 3] = [Address, Field::Protocol, Port];
 const BACKEND: [Field; 2] = [Address, Port];
@@ -94,8 +97,11 @@ impl ServiceRules {
     /// Replaces each table at once, including that of an earlier agent. Connections continue.
     ///
     /// # Errors
-    /// If the kernel lacks a feature, or this process the permission.
+    /// If the kernel lacks a feature, this process the permission, or isolated pods their rules.
     pub fn replace(&mut self, elements: &[Element]) -> io::Result<()> {
+        let previous = self.previous_choices()?;
+        Interlock::new(&self.bridge).await_policies()?;
+
         self.chains.clear();
         self.affinity = Affinity::default();
         for family in &self.families {
@@ -111,8 +117,21 @@ impl ServiceRules {
         }
 
         self.chains_at_first = self.chains.len();
-        self.forget_stale_flows(|family, protocol| Stale::new(family, protocol, &[], elements));
+        self.forget_stale_flows(|family, protocol| {
+            Stale::new(family, protocol, &previous, elements)
+        });
         Ok(())
+    }
+
+    fn previous_choices(&mut self) -> io::Result<Vec<Element>> {
+        let socket = self.socket.take().map_or_else(Socket::open, Ok)?;
+        let mut choices = Vec::new();
+        for family in &self.families {
+            choices.extend(previous::choices(&socket, *family, &self.table)?);
+        }
+
+        self.socket = Some(socket);
+        Ok(choices)
     }
 
     /// Whether it is time to [`replace`](Self::replace) the tables, because chains that nobody uses
@@ -230,20 +249,7 @@ fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str, is_open: bool) 
     let leaving = hook(libc::NF_INET_POST_ROUTING, libc::NF_IP_PRI_NAT_SRC);
     let goto = |chain: &str| E::Verdict(Verdict::Goto(chain.to_owned()));
 
-    let tcp = protocol_number(Protocol::Tcp);
-    let is_tcp = [
-        E::Meta {
-            key: libc::NFT_META_L4PROTO,
-            to: 0,
-        },
-        E::Equal {
-            from: 0,
-            value: &tcp[..1],
-        },
-    ];
-    transaction.create_chain(REFUSE, None);
-    transaction.add_rule(REFUSE, &[&is_tcp[..], &[E::Reset]].concat());
-    transaction.add_rule(REFUSE, &[E::Refuse]);
+    create_refusal(transaction);
 
     // From pods and from the node itself.
     transaction.create_chain(INSIDE, None);
@@ -286,6 +292,14 @@ fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str, is_open: bool) 
     transaction.add_rule("own", &[goto(INSIDE)]);
     transaction.create_chain("leaving", Some(&leaving));
     masquerade(transaction, "leaving", &bridge);
+}
+
+/// Creates the chain [`REFUSE`], which answers as a closed port does.
+pub(crate) fn create_refusal(transaction: &mut Transaction<'_>) {
+    let tcp = protocol_number(Protocol::Tcp);
+    transaction.create_chain(REFUSE, None);
+    transaction.add_rule(REFUSE, &[&is_protocol(&tcp)[..], &[E::Reset]].concat());
+    transaction.add_rule(REFUSE, &[E::Refuse]);
 }
 
 /// Looks up the destination, and if it is this node, the port alone.
@@ -350,23 +364,12 @@ fn masquerade(transaction: &mut Transaction<'_>, chain: &str, bridge: &[u8; 16])
         );
     }
 
-    let mark = HIDE_CLIENT.to_ne_bytes();
-    let is_marked = [
-        E::Meta {
-            key: libc::NFT_META_MARK,
-            to: 0,
-        },
-        E::Mask {
-            register: 0,
-            mask: HIDE_CLIENT,
-            flip: 0,
-        },
-        E::Equal {
-            from: 0,
-            value: &mark,
-        },
-    ];
-    transaction.add_rule(chain, &[&is_marked[..], &[E::Masquerade]].concat());
+    // A tunnel's packet inherits the mark, and would be masqueraded as well.
+    let unmark = change_mark(HIDE_CLIENT, false);
+    transaction.add_rule(
+        chain,
+        &[&has_mark(HIDE_CLIENT)[..], &unmark, &[E::Masquerade]].concat(),
+    );
 }
 
 /// Passes connections to one of a number of backends, at random.
@@ -395,24 +398,9 @@ fn create_chain(transaction: &mut Transaction<'_>, balance: &Balance) {
 
 /// Adds the rule that has a connection masqueraded, if the backends must not see its client.
 fn mark_hidden_client(transaction: &mut Transaction<'_>, chain: &str, balance: &Balance) {
-    if !balance.hides_client {
-        return;
+    if balance.hides_client {
+        transaction.add_rule(chain, &change_mark(HIDE_CLIENT, true));
     }
-
-    let mark = [
-        E::Meta {
-            key: libc::NFT_META_MARK,
-            to: 0,
-        },
-        // `(mark & !bit) ^ bit` sets the bit and keeps those of other programs.
-        E::Mask {
-            register: 0,
-            mask: !HIDE_CLIENT,
-            flip: HIDE_CLIENT,
-        },
-        E::SetMark { from: 0 },
-    ];
-    transaction.add_rule(chain, &mark);
 }
 
 /// Drops clients outside of a frontend's source ranges, with one lookup for each prefix length. The

@@ -12,6 +12,7 @@ mod peers;
 mod routes;
 mod traffic_control;
 mod wireguard;
+mod xfrm;
 
 use std::io;
 use std::net::IpAddr;
@@ -38,6 +39,7 @@ pub(crate) use self::routes::{
 };
 pub(crate) use self::traffic_control::Passage;
 pub(crate) use self::wireguard::WireGuard;
+pub(crate) use self::xfrm::Blocks;
 
 const IPV4_BITS: u8 = 32;
 /// The alias of a veth whose pod has ended.

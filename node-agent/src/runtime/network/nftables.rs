@@ -7,6 +7,7 @@
 
 mod expression;
 mod field;
+mod phrases;
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -21,6 +22,7 @@ use rustix::net::{
 pub(crate) use self::expression::{Expression, Side, Verdict, interface};
 use self::expression::{encode_verdict, number};
 pub(crate) use self::field::Field;
+pub(crate) use self::phrases::{change_mark, connection_has, has_mark, is_answer, is_protocol};
 use super::netlink::{self, Encoder, acknowledgement};
 
 // Numbers of attributes and messages, from linux/netfilter/nf_tables.h. `libc` has only those of
@@ -94,7 +96,7 @@ impl AsFd for Socket {
     }
 }
 
-/// Messages about one table.
+/// Messages about the tables of one family.
 pub(crate) struct Transaction<'a> {
     pub(crate) family: Family,
     table: &'a str,
@@ -112,15 +114,18 @@ impl<'a> Transaction<'a> {
         }
     }
 
+    /// Directs the following messages to another table.
+    pub(crate) fn switch_to(&mut self, table: &'a str) {
+        self.table = table;
+    }
+
     /// The registers that an address takes.
     pub(crate) fn width(&self) -> u32 {
         expression::width(self.family)
     }
 
     fn message(&mut self, kind: i32, flags: i32, fill: impl FnOnce(&mut Encoder)) {
-        let kind = libc::NFNL_SUBSYS_NFTABLES << 8 | kind;
-        let mut message = netfilter_message(kind, flags, netlink::code(self.family).into(), 0);
-        message.string(TABLE_NAME, self.table);
+        let mut message = about_table(kind, flags, self.family, self.table);
         fill(&mut message);
         self.messages.push(message);
     }
@@ -295,6 +300,44 @@ pub(crate) fn remove_tables(socket: &Socket, name: &str) -> io::Result<()> {
         transaction.delete_table();
         transaction.commit(socket)
     })
+}
+
+pub(crate) fn has_table(socket: &Socket, family: Family, table: &str) -> io::Result<bool> {
+    let request = about_table(libc::NFT_MSG_GETTABLE, libc::NLM_F_ACK, family, table);
+    match list(socket, &request.finish(1), |_| {}) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        result => result.map(|()| true),
+    }
+}
+
+/// Passes on the key and the value of each element of a map whose values are not verdicts.
+pub(crate) fn list_map(
+    socket: &Socket,
+    family: Family,
+    table: &str,
+    map: &str,
+    mut each: impl FnMut(&[u8], &[u8]),
+) -> io::Result<()> {
+    let mut request = about_table(libc::NFT_MSG_GETSETELEM, libc::NLM_F_DUMP, family, table);
+    request.string(2, map);
+
+    // The attributes have the same numbers as when elements are written.
+    list(socket, &request.finish(1), |message| {
+        let elements = netlink::find(message, &[3]).unwrap_or_default();
+        for (_, element) in netlink::attributes(elements) {
+            let part = |kind| netlink::find(element, &[kind, DATA_VALUE]);
+            if let Some((key, value)) = part(1).zip(part(2)) {
+                each(key, value);
+            }
+        }
+    })
+}
+
+fn about_table(kind: i32, flags: i32, family: Family, table: &str) -> Encoder {
+    let kind = libc::NFNL_SUBSYS_NFTABLES << 8 | kind;
+    let mut message = netfilter_message(kind, flags, netlink::code(family).into(), 0);
+    message.string(TABLE_NAME, table);
+    message
 }
 
 /// Sends messages and waits until the kernel has answered the `last` one.
