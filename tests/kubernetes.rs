@@ -35,6 +35,7 @@ mod server_flags;
 mod service_cidrs;
 mod services;
 mod several_servers;
+mod stale_node;
 mod stock_kubelet;
 mod storm;
 mod streaming;

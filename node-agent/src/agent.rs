@@ -278,6 +278,7 @@ impl Agent {
             usage.clone(),
         )
         .await?
+        .with_lease(crate::runtime::lease::path(&config.run_dir))
         .with_volumes(volume_keeper.clone())
         .with_self_test(self_test.clone())
         .with_upgrades(config.upgrade_handler.clone());

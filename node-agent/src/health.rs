@@ -24,6 +24,7 @@ pub const SELF_TEST_PATH: &str = "/kontiki/v1/self-test";
 
 /// Timeouts are counted in steps of this length.
 const STEP: Duration = Duration::from_secs(1);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How a part is doing, or the worst of all parts. Other releases read this JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +137,14 @@ impl Health {
             if trouble == Trouble::Starting {
                 self.fails(part, format!("no start within {timeout:?}"));
             }
+        }
+    }
+
+    /// Waits until a part has worked or failed for the first time.
+    pub(crate) async fn await_start(&self, part: Part) {
+        // A good start wakes no subscriber, because that would rewrite the Node.
+        while self.0.borrow().get(&part) == Some(&Trouble::Starting) {
+            tokio::time::sleep(START_POLL_INTERVAL).await;
         }
     }
 

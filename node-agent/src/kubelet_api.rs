@@ -21,13 +21,14 @@ mod usage;
 mod volumes;
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
-use axum::middleware::from_fn_with_state;
+use axum::http::{HeaderValue, StatusCode};
+use axum::middleware::{from_fn_with_state, map_response_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use hyper_util::service::TowerToHyperService;
@@ -56,7 +57,12 @@ use crate::limits::{
 };
 use crate::node::usage::driver::UsageMonitor;
 use crate::pod::driver::pod_table::PodTable;
+use crate::runtime::lease;
 use crate::spec::all_containers;
+
+/// Responses have this header while the node has its Lease, even those that refuse access. It tells
+/// the data planes of other nodes that the servers are at work.
+pub(crate) const LEASE_HEADER: &str = "kontiki-lease";
 
 pub(crate) struct KubeletApi {
     listener: TcpListener,
@@ -64,6 +70,14 @@ pub(crate) struct KubeletApi {
     acceptor: TlsAcceptor,
     router: Router,
     address: SocketAddr,
+    lease: PathBuf,
+}
+
+/// What the connections of clients other than API servers share.
+struct Clients {
+    reviewer: Arc<Reviewer>,
+    gate: Arc<Gate>,
+    lease: PathBuf,
 }
 
 #[derive(Clone)]
@@ -129,7 +143,13 @@ impl KubeletApi {
             acceptor: TlsAcceptor::from(Arc::new(tls)),
             router,
             address,
+            lease: PathBuf::new(),
         })
+    }
+
+    /// Names the file of the node's Lease, for [`LEASE_HEADER`].
+    pub(crate) fn with_lease(self, lease: PathBuf) -> Self {
+        Self { lease, ..self }
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -138,9 +158,12 @@ impl KubeletApi {
 
     /// Serves until dropped, with one task per connection.
     pub(crate) async fn serve(mut self, reviewer: Reviewer) {
-        let reviewer = Arc::new(reviewer);
         let handshakes = Gate::new(HANDSHAKES);
-        let clients = Gate::new(GUEST_CONNECTIONS);
+        let clients = Arc::new(Clients {
+            reviewer: Arc::new(reviewer),
+            gate: Gate::new(GUEST_CONNECTIONS),
+            lease: self.lease.clone(),
+        });
         let mut connections = tokio::task::JoinSet::new();
 
         loop {
@@ -149,7 +172,7 @@ impl KubeletApi {
                     self.renew();
                     let acceptor = self.acceptor.clone();
                     let router = self.router.clone();
-                    connections.spawn(serve_one(stream, peer, permit, acceptor, router, reviewer.clone(), clients.clone()));
+                    connections.spawn(serve_one(stream, peer, permit, acceptor, router, clients.clone()));
                 }
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
             }
@@ -177,8 +200,7 @@ async fn serve_one(
     handshake: Arc<Permit>,
     acceptor: TlsAcceptor,
     router: Router,
-    reviewer: Arc<Reviewer>,
-    clients: Arc<Gate>,
+    clients: Arc<Clients>,
 ) {
     let account = handshake.account().clone();
     let accepted = tokio::select! {
@@ -200,11 +222,14 @@ async fn serve_one(
         return serve_http(Either::Left(stream), router, &account, None).await;
     }
 
-    let Some(permit) = clients.enter(Some(peer.ip().to_canonical())) else {
+    let Some(permit) = clients.gate.enter(Some(peer.ip().to_canonical())) else {
         return;
     };
+    let reviewer = clients.reviewer.clone();
     let client = Arc::new(ClientConnection::new(certified, reviewer, permit.clone()));
-    let router = router.layer(from_fn_with_state(client.clone(), access::check));
+    let router = router
+        .layer(from_fn_with_state(client.clone(), access::check))
+        .layer(map_response_with_state(clients, state_lease));
 
     // After an upgrade, a handler owns the stream that hyper has got. With a pipe in between, it
     // can still be cut.
@@ -231,6 +256,14 @@ async fn serve_one(
         () = client.revoked() => {}
         () = account.evicted() => {}
     }
+}
+
+async fn state_lease(State(clients): State<Arc<Clients>>, mut response: Response) -> Response {
+    if lease::read(&clients.lease).until > lease::now() {
+        let held = HeaderValue::from_static("held");
+        response.headers_mut().insert(LEASE_HEADER, held);
+    }
+    response
 }
 
 /// `buffer_bytes` limits the buffers of clients other than API servers.

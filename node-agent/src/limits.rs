@@ -243,6 +243,9 @@ pub(crate) const DATA_PLANE_PING_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) const DATA_PLANE_CLOSE_DELAY: Duration = Duration::from_secs(1);
 /// It serves them again once no others could have done so for this long.
 pub(crate) const DATA_PLANE_REOPEN_DELAY: Duration = Duration::from_secs(10);
+/// A node whose Lease has expired, and without which the cluster has gone on for this long, stops
+/// connecting to other nodes' pods. With the longest Lease, that is as long as an address rests.
+pub(crate) const DATA_PLANE_OUTDATED_AFTER: Duration = Duration::from_secs(20);
 /// A server or a node that takes longer to answer a data plane's probe counts as silent.
 pub(crate) const DATA_PLANE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A data plane knows at most this many other nodes.

@@ -104,8 +104,16 @@ impl Network<'_> {
         let completing = async {
             services.ports_are_held().await;
             starting.close();
+            let started = async {
+                starting.wait().await;
+                // The takeover ends a quarantine, which has covered for the policies' old peers.
+                runtime
+                    .health()
+                    .await_start(health::Part::PolicyRules)
+                    .await;
+            };
             // The predecessor's Services must not grow old for the sake of another list.
-            let _ = tokio::time::timeout(DATA_PLANE_TAKEOVER_TIMEOUT, starting.wait()).await;
+            let _ = tokio::time::timeout(DATA_PLANE_TAKEOVER_TIMEOUT, started).await;
             complete.cancel();
         };
 
@@ -125,7 +133,7 @@ impl Network<'_> {
         });
         let peers = routed_ranges
             .is_none()
-            .then(|| routes::driver::follow_peers(client(), config, &desired));
+            .then(|| routes::driver::follow_peers(client(), config, self.ranges, &desired));
 
         tokio::join!(
             Box::pin(runtime.keep_spare()),

@@ -6,13 +6,16 @@
 //! objects and runs the [`jobs`].
 //!
 //! Each agent starts a data plane of its own release. In the [`succession`] it inherits the sockets
-//! of its predecessor, which accepts until the successor has everything, and then drains. While
-//! its agent is silent, it judges the [`staleness`] of its routes.
+//! of its predecessor, which accepts until the successor has everything, and then drains. It judges
+//! the [`staleness`] of the node by [`probes`] of the others, and puts a stale node in
+//! [`quarantine`].
 
 mod channel;
 mod jobs;
 mod mirror;
+mod probes;
 mod process;
+mod quarantine;
 mod staleness;
 mod succession;
 mod supervisor;

@@ -34,8 +34,18 @@ pub(crate) enum Group {
     Certificates,
     /// The Secrets with the users and passwords of Ingresses.
     Passwords,
-    /// One list without a name: the agents' ports of some other nodes that are healthy.
+    /// One object without a name, of the type [`Peers`].
     Peers,
+}
+
+/// What the data plane knows about other nodes.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Peers {
+    /// The agents' ports of some that are healthy.
+    pub agents: Vec<SocketAddr>,
+    /// The ranges of all their pods, and of this node's.
+    pub ranges: Vec<String>,
+    pub own_ranges: Vec<String>,
 }
 
 /// Something that the data plane serves. The next release finds inherited sockets by this JSON, so
@@ -130,7 +140,7 @@ struct State {
     /// The sockets that are served, inherited or closing.
     sockets: BTreeMap<Port, Weak<OwnedFd>>,
     closing: Vec<Socket>,
-    peers: Arc<Vec<SocketAddr>>,
+    peers: Arc<Peers>,
 }
 
 impl Desired {
@@ -162,11 +172,11 @@ impl Desired {
     }
 
     pub(crate) fn has_peers(&self) -> bool {
-        !self.state.lock().peers.is_empty()
+        !self.state.lock().peers.agents.is_empty()
     }
 
     /// Sets [`Group::Peers`].
-    pub(crate) fn set_peers(&self, peers: Vec<SocketAddr>) {
+    pub(crate) fn set_peers(&self, peers: Peers) {
         if *self.state.lock().peers != peers {
             let peers = Arc::new(peers);
             self.state.lock().peers = peers.clone();

@@ -348,6 +348,7 @@ impl NodeNetwork {
             services_table_name,
             policies_table_name,
             interlock_table_name,
+            quarantine_table_name,
         ] {
             let _ = Socket::open()
                 .and_then(|socket| nftables::remove_tables(&socket, &name_of(&self.bridge)));
@@ -508,6 +509,10 @@ pub(crate) fn policies_table_name(bridge: &str) -> String {
 
 pub(crate) fn interlock_table_name(bridge: &str) -> String {
     format!("{}_interlock", table_name(bridge))
+}
+
+pub(crate) fn quarantine_table_name(bridge: &str) -> String {
+    format!("{}_quarantine", table_name(bridge))
 }
 
 #[cfg(test)]

@@ -50,6 +50,7 @@ pub(super) struct Done;
 /// The part of the agent's configuration that the data plane needs.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Settings {
+    pub bridge: String,
     pub cluster_domain: String,
     pub resolv_conf: Option<PathBuf>,
     pub trusted_proxies: Vec<String>,

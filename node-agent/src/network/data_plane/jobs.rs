@@ -40,7 +40,7 @@ pub(super) struct Jobs {
     closed: BTreeMap<Port, Closed>,
     /// Whether the next agent has copies of the sockets.
     is_lent: bool,
-    settings: Settings,
+    pub settings: Settings,
     resolver: Arc<Resolver>,
     ingress: IngressProxy,
     connections: Connections,

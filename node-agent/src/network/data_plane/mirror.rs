@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Secret;
@@ -14,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use tokio::sync::watch;
 
-use crate::network::desired::{Group, Name};
+use crate::network::desired::{Group, Name, Peers};
 use crate::network::ingress::certificates::{self, Certificates};
 use crate::network::ingress::passwords::{Passwords, UserLists};
 use crate::network::ingress::server::fallback_certificate;
@@ -26,7 +25,7 @@ pub(super) struct Mirror {
     pub table: watch::Sender<Arc<Table>>,
     pub certificates: watch::Sender<Arc<Certificates>>,
     pub passwords: watch::Sender<Passwords>,
-    pub peers: Arc<Vec<SocketAddr>>,
+    pub peers: Arc<Peers>,
 
     ingresses: BTreeMap<Name, Arc<Ingress>>,
     classes: BTreeMap<Name, Arc<IngressClass>>,

@@ -13,7 +13,7 @@ use super::channel::{Channel, Done, Frame, Order};
 use super::jobs::Jobs;
 use super::staleness::Staleness;
 use super::succession::Handover;
-use crate::limits::{DATA_PLANE_CHECK_INTERVAL, DATA_PLANE_PING_INTERVAL};
+use crate::limits::DATA_PLANE_CHECK_INTERVAL;
 use crate::runtime;
 
 /// The process that an agent starts with [`AgentConfig::data_plane_arguments`].
@@ -104,7 +104,7 @@ async fn follow(
             Order::TakeOver(run_dir) => {
                 *charge = Some(Charge {
                     handover: Handover::offer(run_dir)?,
-                    staleness: Staleness::new(run_dir),
+                    staleness: Staleness::new(run_dir, &jobs.settings.bridge),
                 });
                 agent.send(&Done, None).await?;
             }
@@ -115,23 +115,19 @@ async fn follow(
     }
 }
 
-/// Receives the next order. An agent that misses its pings hangs, and counts as gone meanwhile.
+/// Receives the next order. Meanwhile the agent may hang, or be cut off from the servers.
 async fn await_order(
     agent: &mut Channel,
     jobs: &mut Jobs,
     staleness: &mut Staleness,
 ) -> io::Result<Frame<Order>> {
-    let silence = async {
-        sleep(DATA_PLANE_PING_INTERVAL + DATA_PLANE_CHECK_INTERVAL).await;
-        staleness.watch(jobs).await
-    };
     let frame = tokio::select! {
         biased;
         frame = agent.receive() => frame?,
-        never = silence => match never {},
+        never = staleness.watch(jobs) => match never {},
     };
 
-    staleness.reset(jobs).await;
+    staleness.note_order(jobs).await;
     Ok(frame)
 }
 
@@ -183,6 +179,7 @@ async fn await_successor(charge: Charge, jobs: &mut Jobs) {
         }
         jobs.set_lent(false).await;
     }
+    staleness.retire();
 }
 
 async fn await_replacement(handover: &Handover) {

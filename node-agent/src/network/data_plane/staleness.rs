@@ -1,8 +1,11 @@
-//! Decides whether a data plane without a word from its agent still serves outside clients.
+//! Decides what a node still serves when its routes and rules get no changes.
 //!
 //! Once the node's Lease has expired, the cluster replaces its pods, and the last routes lead to
 //! pods that are gone or shut out. A refusal is better than an error only if the client has another
 //! node to turn to. Without a ready server nothing changes, so the routes stay right.
+//!
+//! Later the addresses of those pods go to others. The node is then outdated, also if its agent
+//! runs but is cut off from the servers. An outage of the servers does not make it right again.
 //!
 //! An agent that renews the Lease, but cannot start a data plane of its own, can [`declare`] the
 //! routes stale.
@@ -10,25 +13,20 @@
 #![allow(clippy::disallowed_methods)]
 
 use std::convert::Infallible;
-use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
-use http::StatusCode;
-use http_body_util::Empty;
-use kontiki_http_client::{Client, Connector, Pooling};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use kontiki_rules::heartbeat::Pace;
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::jobs::Jobs;
+use super::probes::{can_others_serve, has_another_lease};
+use super::quarantine::{Extent, Quarantine, Rules};
 use crate::limits::{
-    DATA_PLANE_CHECK_INTERVAL, DATA_PLANE_CLOSE_DELAY, DATA_PLANE_PROBE_TIMEOUT,
-    DATA_PLANE_REOPEN_DELAY,
+    DATA_PLANE_CHECK_INTERVAL, DATA_PLANE_CLOSE_DELAY, DATA_PLANE_OUTDATED_AFTER,
+    DATA_PLANE_PING_INTERVAL, DATA_PLANE_REOPEN_DELAY,
 };
 use crate::network::services::machines;
 use crate::runtime::lease;
@@ -53,6 +51,26 @@ pub(super) struct Staleness {
     stance: Stance,
     /// Since when all probes have spoken for the other stance.
     doubted_since: Option<Instant>,
+    absence: Absence,
+    quarantine: Quarantine,
+    /// The pause before the next probes, or these probes. Orders of the agent must not restart them.
+    step: BoxFuture<'static, Option<Evidence>>,
+}
+
+/// What the probes have found.
+#[derive(Clone, Copy)]
+struct Evidence {
+    /// Whether the agent is silent, and clients have another node to turn to.
+    is_replaceable: bool,
+    does_cluster_go_on: bool,
+}
+
+/// Counts for how long the cluster has gone on without this node.
+struct Absence {
+    missed: Duration,
+    /// For how long the node has had its Lease again.
+    back_for: Duration,
+    observed_at: Instant,
 }
 
 /// Tells the data plane in charge, which may be of another release, whether it is out of date.
@@ -67,42 +85,108 @@ pub(super) fn declare(run_dir: &Path, is_stale: bool) {
 }
 
 impl Staleness {
-    pub(super) fn new(run_dir: &Path) -> Self {
+    pub(super) fn new(run_dir: &Path, bridge: &str) -> Self {
         Self {
             run_dir: run_dir.to_owned(),
             heard_at: Instant::now(),
             stance: Stance::Serve,
             doubted_since: None,
+            absence: Absence::new(Instant::now()),
+            quarantine: Quarantine::new(bridge),
+            step: std::future::ready(None).boxed(),
         }
     }
 
-    /// Closes and reopens the outside ports. The caller drops this when it hears from an agent.
+    /// Closes and reopens what the node serves. It is cancel safe.
     pub(super) async fn watch(&mut self, jobs: &mut Jobs) -> Infallible {
-        if self.stance == Stance::Refuse {
+        if self.refuses_clients() {
             jobs.refuse_outside_clients();
         }
 
         loop {
-            let is_replaceable = self.lease_left() < HEAD_START && can_others_serve(jobs).await;
+            let Some(evidence) = (&mut self.step).await else {
+                self.step = self.probe(jobs);
+                continue;
+            };
 
             let left = self.lease_left();
-            self.observe(left.is_zero(), is_replaceable, Instant::now());
-            match self.stance {
-                Stance::Serve => jobs.reopen().await,
-                Stance::Refuse => jobs.refuse_outside_clients(),
-            }
-
             let until_expiry = Some(left).filter(|left| !left.is_zero());
-            sleep(DATA_PLANE_CHECK_INTERVAL.min(until_expiry.unwrap_or(Duration::MAX))).await;
+            let pause = DATA_PLANE_CHECK_INTERVAL.min(until_expiry.unwrap_or(Duration::MAX));
+            self.step = sleep(pause).map(|()| None).boxed();
+
+            let now = Instant::now();
+            let has_expired = self.has_lease_expired();
+            self.observe(left.is_zero(), evidence.is_replaceable, now);
+            self.absence
+                .observe(has_expired, evidence.does_cluster_go_on, now);
+            self.enforce(has_expired, jobs).await;
         }
     }
 
-    /// Reopens the ports, because an agent is at work.
-    pub(super) async fn reset(&mut self, jobs: &mut Jobs) {
+    fn probe(&self, jobs: &Jobs) -> BoxFuture<'static, Option<Evidence>> {
+        let is_silent =
+            self.heard_at.elapsed() > DATA_PLANE_PING_INTERVAL + DATA_PLANE_CHECK_INTERVAL;
+        let is_due = is_silent && self.lease_left() < HEAD_START;
+        let is_in_doubt = self.has_lease_expired() && !self.absence.is_outdated();
+        let peers = jobs.mirror.peers.clone();
+        let servers = jobs.mirror.services.read(machines::servers);
+
+        // A ready server says nothing about an agent that runs: all agents may share its trouble.
+        let probes = async move {
+            let (is_replaceable, has_another_lease) = tokio::join!(
+                async { is_due && can_others_serve(&peers.agents, &servers).await },
+                async { is_in_doubt && has_another_lease(&peers.agents).await },
+            );
+            Some(Evidence {
+                is_replaceable,
+                does_cluster_go_on: is_replaceable || has_another_lease,
+            })
+        };
+        probes.boxed()
+    }
+
+    async fn enforce(&mut self, has_lease_expired: bool, jobs: &mut Jobs) {
+        let extent = match self.stance {
+            _ if self.absence.is_outdated() => Some(Extent::OtherNodes),
+            // After a mere declaration, the agent still keeps the kernel's rules.
+            Stance::Refuse if has_lease_expired => Some(Extent::OutsideClients),
+            Stance::Refuse | Stance::Serve => None,
+        };
+        let rules = extent.map(|extent| Rules::new(extent, &jobs.mirror));
+        if let Err(error) = self.quarantine.keep(rules) {
+            tracing::warn!(%error, "cannot change the rules of a stale node, retrying");
+        }
+
+        if self.refuses_clients() {
+            jobs.refuse_outside_clients();
+        } else {
+            jobs.reopen().await;
+        }
+    }
+
+    fn refuses_clients(&self) -> bool {
+        self.stance == Stance::Refuse || self.absence.is_outdated()
+    }
+
+    /// Reopens the ports because an agent is at work, unless the node is outdated.
+    pub(super) async fn note_order(&mut self, jobs: &mut Jobs) {
         self.heard_at = Instant::now();
         self.stance = Stance::Serve;
         self.doubted_since = None;
-        jobs.reopen().await;
+        if !self.refuses_clients() {
+            jobs.reopen().await;
+        }
+    }
+
+    /// Ends the quarantine for a successor, which may be of a release that knows none.
+    pub(super) fn retire(mut self) {
+        if let Err(error) = self.quarantine.keep(None) {
+            tracing::warn!(%error, "cannot remove the rules of a stale node");
+        }
+    }
+
+    fn has_lease_expired(&self) -> bool {
+        lease::read(&lease::path(&self.run_dir)).until <= lease::now()
     }
 
     /// A declaration counts as the end of the Lease.
@@ -140,49 +224,35 @@ impl Staleness {
     }
 }
 
-/// Whether the cluster goes on without this node, and has another one for its clients.
-async fn can_others_serve(jobs: &Jobs) -> bool {
-    let peers = jobs.mirror.peers.iter().copied();
-    let servers = jobs.mirror.services.read(machines::servers);
-
-    any(peers.map(may_have_agent)).await && any(servers.into_iter().map(is_ready)).await
-}
-
-async fn any(probes: impl Iterator<Item = impl Future<Output = bool>>) -> bool {
-    let probes: FuturesUnordered<_> = probes.collect();
-    probes.any(std::future::ready).await
-}
-
-/// Keeps all nodes serving when all agents have ended or hang. A port that cannot be reached proves
-/// nothing, because firewalls need not let nodes reach it.
-async fn may_have_agent(agent: SocketAddr) -> bool {
-    match timeout(DATA_PLANE_PROBE_TIMEOUT, TcpStream::connect(agent)).await {
-        // The kernel also accepts for an agent that hangs. Any response will do, such as 401.
-        Ok(Ok(_)) => status_of(agent, "/healthz").await.is_some(),
-        Ok(Err(error)) => error.kind() != ErrorKind::ConnectionRefused,
-        Err(_) => true,
+impl Absence {
+    fn new(now: Instant) -> Self {
+        Self {
+            missed: Duration::ZERO,
+            back_for: Duration::ZERO,
+            observed_at: now,
+        }
     }
-}
 
-async fn is_ready(server: SocketAddr) -> bool {
-    // A server without anonymous access shows only that it runs.
-    let signs = [
-        StatusCode::OK,
-        StatusCode::UNAUTHORIZED,
-        StatusCode::FORBIDDEN,
-    ];
-    let status = status_of(server, "/readyz").await;
-    status.is_some_and(|status| signs.contains(&status))
-}
+    fn is_outdated(&self) -> bool {
+        self.missed >= DATA_PLANE_OUTDATED_AFTER
+    }
 
-/// The data plane has no certificates, and its request reveals nothing.
-async fn status_of(address: SocketAddr, path: &str) -> Option<StatusCode> {
-    let client = Client::new(Connector::unverified(), Pooling::NONE);
-    let request = http::Request::get(format!("https://{address}{path}"));
-    let response = client.send(request.body(Empty::<Bytes>::new()).ok()?);
+    fn observe(&mut self, has_lease_expired: bool, does_cluster_go_on: bool, now: Instant) {
+        let elapsed = now - std::mem::replace(&mut self.observed_at, now);
+        if has_lease_expired {
+            self.back_for = Duration::ZERO;
+            if does_cluster_go_on {
+                self.missed += elapsed;
+            }
+            return;
+        }
 
-    let response = timeout(DATA_PLANE_PROBE_TIMEOUT, response).await;
-    Some(response.ok()?.ok()?.status())
+        // The agent's watches catch up later than its Lease.
+        self.back_for += elapsed;
+        if !self.is_outdated() || self.back_for >= DATA_PLANE_REOPEN_DELAY {
+            self.missed = Duration::ZERO;
+        }
+    }
 }
 
 #[cfg(test)]
@@ -192,7 +262,7 @@ mod tests {
     /// Each character is a second. In `lease`, `x` means expired. In `others`, `y` means that they
     /// can serve. The result has `#` while clients are refused.
     fn stances(lease: &str, others: &str) -> String {
-        let mut staleness = Staleness::new(Path::new(""));
+        let mut staleness = Staleness::new(Path::new(""), "");
         let start = Instant::now();
 
         let seconds = (0..).zip(lease.chars().zip(others.chars()));
@@ -205,6 +275,35 @@ mod tests {
             }
         };
         seconds.map(observe).collect()
+    }
+
+    /// Like [`stances`], with five seconds for each character, and `#` while the node is outdated.
+    fn absences(lease: &str, cluster: &str) -> String {
+        let start = Instant::now();
+        let mut absence = Absence::new(start);
+
+        let steps = (1_u64..).zip(lease.chars().zip(cluster.chars()));
+        let observe = |(step, (lease, cluster))| {
+            let now = start + Duration::from_secs(5 * step);
+            absence.observe(lease == 'x', cluster == 'y', now);
+            if absence.is_outdated() { '#' } else { '.' }
+        };
+        steps.map(observe).collect()
+    }
+
+    #[test]
+    fn a_node_is_outdated_until_it_has_had_time_to_catch_up() {
+        assert_eq!(absences(".xxxxx...", "yyyyyyyyy"), "....###..");
+    }
+
+    #[test]
+    fn an_outage_of_the_servers_outdates_no_node() {
+        assert_eq!(absences("xxxxxxxx.xx.", "yy.....yyyyy"), "............");
+    }
+
+    #[test]
+    fn an_outage_of_the_servers_does_not_undo_what_a_node_has_missed() {
+        assert_eq!(absences("xxxxxxxxx", "yy.yy...."), "....#####");
     }
 
     #[test]

@@ -64,6 +64,7 @@ impl Supervisor {
         Self {
             desired,
             settings: Settings {
+                bridge: config.bridge.clone(),
                 cluster_domain: cluster_domain.to_owned(),
                 resolv_conf: config.resolv_conf.as_ref().map(absolute),
                 trusted_proxies: trusted.map(ToString::to_string).collect(),

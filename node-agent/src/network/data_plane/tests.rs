@@ -98,6 +98,7 @@ impl Agent {
 
 fn settings() -> Settings {
     Settings {
+        bridge: "absent".to_owned(),
         cluster_domain: "cluster.local".to_owned(),
         resolv_conf: None,
         trusted_proxies: Vec::new(),

@@ -1,8 +1,9 @@
 //! Follows the cluster's nodes, and keeps the routes to their pods in step with them.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::{IpAddr, TcpStream};
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _};
@@ -26,7 +27,7 @@ use crate::limits::{
     DATA_PLANE_PEERS_MAX, LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT, NODE_EVENTS_AT_ONCE,
     NODES_PER_PAGE, POD_ROUTES_CHECK,
 };
-use crate::network::desired::Desired;
+use crate::network::desired::{Desired, Peers};
 use crate::network::host::Damage;
 use crate::runtime::network::netlink::PublicKey;
 
@@ -64,7 +65,7 @@ pub(crate) async fn follow(
 
         // With an incomplete list, connections to other nodes would break.
         let Some(nodes) = &nodes else { continue };
-        desired.set_peers(peers(nodes));
+        desired.set_peers(peers(nodes, &config.node_name, Some(pods)));
         reconciler.write(nodes, outcome).await;
 
         if reconciler.finds_bad_link(nodes).await {
@@ -81,7 +82,12 @@ pub(crate) async fn follow(
 }
 
 /// Does only the part of [`follow`] that tells the data plane about other nodes. Never returns.
-pub(crate) async fn follow_peers(client: Client, config: &AgentConfig, desired: &Desired) {
+pub(crate) async fn follow_peers(
+    client: Client,
+    config: &AgentConfig,
+    pods: Option<Networks>,
+    desired: &Desired,
+) {
     let mut events = std::pin::pin!(watch_others(&client, &config.node_name));
     let mut nodes = None;
     let mut listed = Nodes::new();
@@ -91,7 +97,7 @@ pub(crate) async fn follow_peers(client: Client, config: &AgentConfig, desired: 
             apply(event, &mut nodes, &mut listed);
         }
         if let Some(nodes) = &nodes {
-            desired.set_peers(peers(nodes));
+            desired.set_peers(peers(nodes, &config.node_name, pods));
         }
     }
 }
@@ -110,13 +116,22 @@ fn watch_others(client: &Client, own: &str) -> impl Stream<Item = Vec<Event<Node
     })
 }
 
-/// Returns the agents' ports of some healthy nodes.
-fn peers(nodes: &Nodes) -> Vec<SocketAddr> {
-    let healthy = nodes.values().filter(|location| location.is_healthy);
-    healthy
-        .filter_map(|location| Some((location.node.address, location.agent?).into()))
-        .take(DATA_PLANE_PEERS_MAX)
-        .collect()
+fn peers(nodes: &Nodes, own_name: &str, own: Option<Networks>) -> Peers {
+    // In an outage all nodes ask their peers, so each must choose other ones.
+    let hasher = BuildHasherDefault::<DefaultHasher>::default();
+    let mut healthy: Vec<_> = nodes.iter().filter(|(_, it)| it.is_healthy).collect();
+    healthy.sort_by_cached_key(|(name, _)| hasher.hash_one((own_name, name)));
+    let agents = healthy
+        .into_iter()
+        .filter_map(|(_, location)| Some((location.node.address, location.agent?).into()))
+        .take(DATA_PLANE_PEERS_MAX);
+
+    let ranges = |pods: Networks| pods.iter().map(|range| range.to_string());
+    Peers {
+        agents: agents.collect(),
+        ranges: nodes.values().flat_map(|it| ranges(it.node.pods)).collect(),
+        own_ranges: own.into_iter().flat_map(ranges).collect(),
+    }
 }
 
 fn name(event: &Event<Node>) -> Option<String> {

@@ -81,6 +81,10 @@ pub(crate) enum Expression<'a> {
         key: i32,
         to: u32,
     },
+    /// The port to which the connection's client has sent, before DNAT.
+    OriginalPort {
+        to: u32,
+    },
     /// Whether the packet's destination is an address of this machine, among others: `RTN_*`.
     DestinationType {
         to: u32,
@@ -209,6 +213,13 @@ impl Expression<'_> {
             }
             Self::Connection { key, to } => {
                 numbers(out, "ct", &[(1, register(to)), (2, key.cast_unsigned())])
+            }
+            Self::OriginalPort { to } => {
+                const ORIGINAL: u8 = 0;
+                let key = libc::NFT_CT_PROTO_DST.cast_unsigned();
+                expression(out, "ct", &[(1, register(to)), (2, key)], |data| {
+                    data.attribute(3, &[ORIGINAL])
+                });
             }
             Self::DestinationType { to } => {
                 numbers(
