@@ -9,7 +9,7 @@
 
 pub mod chains;
 pub mod objects;
-mod rules;
+pub(crate) mod rules;
 pub(crate) mod selector;
 pub mod table;
 

@@ -80,6 +80,8 @@ pub struct Policy {
     /// The chain that accepts what the policy allows, for each direction that the policy concerns.
     pub(super) entries: Vec<(Direction, Name)>,
     pub(super) chains: Chains,
+    /// What the chains are made of, for the Ingress proxy.
+    pub(crate) rules: BTreeMap<Direction, BTreeSet<Rule>>,
 }
 
 /// Peers and ports.
@@ -106,7 +108,7 @@ impl Policy {
     }
 
     /// Isolates the same pods, but allows nothing.
-    pub(super) fn closed(policy: &networking::NetworkPolicy) -> Self {
+    pub(crate) fn closed(policy: &networking::NetworkPolicy) -> Self {
         Self::with_rules(policy, |_| BTreeSet::new())
     }
 
@@ -139,6 +141,11 @@ impl Policy {
                 .unwrap_or_default(),
             entries,
             chains,
+            rules: directions
+                .into_iter()
+                .flatten()
+                .map(|it| (it, rules(it)))
+                .collect(),
         }
     }
 }

@@ -17,7 +17,7 @@ pub enum Direction {
 
 /// Allows connections with any of the peers to any of the ports, which are always the receiver's.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rule {
+pub(crate) struct Rule {
     /// `None` allows anyone.
     pub peers: Option<Peers>,
     /// `None` allows everything, also protocols without ports.
@@ -25,7 +25,7 @@ pub(super) struct Rule {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Peers {
+pub(crate) struct Peers {
     pub groups: BTreeSet<PodGroup>,
     /// Networks, each except for parts of it.
     pub blocks: BTreeSet<(Network, BTreeSet<Network>)>,
@@ -57,7 +57,7 @@ impl PodGroup {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Ports {
+pub(crate) struct Ports {
     /// Each range has its first and its last port.
     pub ranges: BTreeSet<(Protocol, u16, u16)>,
     /// Each pod has its own number for a name.
