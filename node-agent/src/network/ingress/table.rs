@@ -37,7 +37,7 @@ struct Rules {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Rule {
-    namespace: String,
+    pub namespace: String,
     /// As the Ingress has it.
     pub path: String,
     pub comparison: Comparison,
