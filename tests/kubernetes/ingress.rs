@@ -83,6 +83,36 @@ fn a_charts_ingress_leads_to_its_application() {
     };
     wait_for("an Event about the old hash", TIMEOUT, is_told);
 
+    // Another namespace reaches the application only as far as its pods could.
+    kubectl.file("apply", FOREIGN);
+    let await_foreign = |expected: &str| {
+        wait_for(expected, TIMEOUT, || {
+            let answer = get_with(
+                &http,
+                "/",
+                &certificate,
+                &["--header", "Host: other.example"],
+            );
+            answer.filter(|answer| answer == expected)
+        })
+    };
+    await_foreign("web\n200");
+    let nodes = "{ipBlock: {cidr: 127.0.0.0/8}}";
+    kubectl.file("apply", &POLICY.replace("PEER", nodes));
+    await_foreign("503");
+    assert_eq!(ask("/", &[]), "web\n200");
+    let other = "{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: other}}}";
+    kubectl.file(
+        "apply",
+        &POLICY.replace("PEER", &format!("{nodes}, {other}")),
+    );
+    await_foreign("web\n200");
+    kubectl.file("apply", &POLICY.replace("PEER", nodes));
+    await_foreign("503");
+    kubectl.run(&["delete", "networkpolicy", "shop"]);
+    await_foreign("web\n200");
+    kubectl.run(&["delete", "ingress", "--namespace", "other", "--all"]);
+
     // A load balancer on the proxy's port waits.
     let port = http.rsplit(':').next().unwrap();
     kubectl.run(&[
@@ -245,3 +275,29 @@ spec:
       paths:
       - {path: /members, pathType: Prefix, backend: {service: {name: shop, port: {number: 80}}}}
 "#;
+
+const FOREIGN: &str = "apiVersion: v1
+kind: Namespace
+metadata: {name: other}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: alias, namespace: other}
+spec: {type: ExternalName, externalName: shop.default.svc}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: foreign, namespace: other}
+spec:
+  rules:
+  - host: other.example
+    http:
+      paths:
+      - {path: /, pathType: Prefix, backend: {service: {name: alias, port: {number: 80}}}}
+";
+
+const POLICY: &str = "apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: shop}
+spec: {podSelector: {}, ingress: [{from: [PEER]}]}
+";

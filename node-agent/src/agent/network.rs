@@ -20,7 +20,7 @@ use crate::network::data_plane::{Predecessor, Supervisor};
 use crate::network::desired::Desired;
 use crate::network::dns::server::DnsListener;
 use crate::network::host::Damage;
-use crate::network::ingress::driver::{self as ingress, gateways};
+use crate::network::ingress::driver::{self as ingress, gateways, isolation};
 use crate::network::owners::NodeOwners;
 use crate::network::routes::driver::Outcome;
 use crate::network::routes::{self, Family, Networks};
@@ -79,6 +79,7 @@ impl Network<'_> {
         let has_ingress = !self.disabled.contains(Part::Ingress);
         let proxy = [config.ingress_http, config.ingress_https].into_iter();
         let proxy: Vec<_> = proxy.flatten().filter(|_| has_ingress).collect();
+        let has_ingresses = watch::Sender::new(proxy.is_empty().then_some(false));
         let ingresses = if proxy.is_empty() {
             Either::Left(ingress::withdraw(client(), self.node))
         } else {
@@ -86,8 +87,11 @@ impl Network<'_> {
                 client(),
                 config,
                 services,
-                &desired,
-                &owners,
+                ingress::Outputs {
+                    desired: &desired,
+                    owners: &owners,
+                    has_ingresses: &has_ingresses,
+                },
                 self.recorder.clone(),
                 starting.token(),
             ))
@@ -98,6 +102,19 @@ impl Network<'_> {
                 .send_replace(supervisor.inherited_gateways());
             gateways::serve(client(), address, services, &desired, starting.token())
         });
+        let isolation = if self.disabled.contains(Part::NetworkPolicy) {
+            isolation::allow_all(&desired);
+            None
+        } else {
+            Some(Box::pin(isolation::follow(
+                client(),
+                &config.node_name,
+                has_ingresses.subscribe(),
+                services.gateways.subscribe(),
+                &desired,
+                starting.token(),
+            )))
+        };
         let dns = dns.map(|dns| starting.track_future(dns.serve(services, &desired)));
 
         let complete = CancellationToken::new();
@@ -148,6 +165,7 @@ impl Network<'_> {
             Box::pin(ingresses),
             Box::pin(owners.keep(client(), &config.node_name, &proxy)),
             OptionFuture::from(gateways),
+            OptionFuture::from(isolation),
             OptionFuture::from(dns),
             OptionFuture::from(routes),
             OptionFuture::from(peers),

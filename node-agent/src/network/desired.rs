@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::sync::Notify;
 
+use super::ingress::isolation::Subject;
 use super::services::ServiceName;
 
 /// The namespace and the name of an object.
@@ -36,6 +37,8 @@ pub(crate) enum Group {
     Passwords,
     /// One object without a name, of the type [`Peers`].
     Peers,
+    /// One fact without a name, about where the proxy may connect.
+    Isolation(Subject),
 }
 
 /// What the data plane knows about other nodes.

@@ -3,8 +3,9 @@
 //! [`table`] finds the rule for a host and [`path`], [`gateway`] does so for a Gateway,
 //! [`endpoints`] and [`aliases`] find who is behind it, [`certificates`] the certificate for a host
 //! name, and [`forwarding`] says how a request changes on its way. [`visit`], [`passwords`],
-//! [`external_auth`] and [`affinity`] do what annotations ask for. These are pure. `driver` follows
-//! the API, and [`server`] moves the bytes.
+//! [`external_auth`] and [`affinity`] do what annotations ask for. [`isolation`] and [`frontends`]
+//! say where the proxy may connect. These are pure. `driver` follows the API, and [`server`] moves
+//! the bytes.
 
 mod affinity;
 mod aliases;
@@ -13,8 +14,10 @@ pub(crate) mod driver;
 mod endpoints;
 mod external_auth;
 mod forwarding;
+mod frontends;
 pub(crate) mod gateway;
 mod host;
+pub(crate) mod isolation;
 pub(crate) mod ownership;
 pub(crate) mod passwords;
 pub(crate) mod path;

@@ -284,6 +284,7 @@ impl IngressProxy {
             .filter_map(|range| Network::parse(range));
         let ingresses = Ingresses::new(
             mirror.table.subscribe(),
+            mirror.certificates.subscribe(),
             mirror.passwords.subscribe(),
             TrustedProxies(trusted.collect()),
             &settings.cluster_domain,
@@ -291,7 +292,12 @@ impl IngressProxy {
 
         let rules = Rules::Ingresses(Box::new(ingresses));
         Self {
-            proxy: Proxy::new(rules, mirror.services.clone(), connections.clone()),
+            proxy: Proxy::new(
+                rules,
+                mirror.services.clone(),
+                mirror.isolation.clone(),
+                connections.clone(),
+            ),
             connections,
         }
     }
@@ -308,7 +314,12 @@ impl Gateway {
             .is_encrypted()
             .then(|| server::gateway_tls(self.rules.subscribe()));
         let rules = Rules::Gateway(self.rules.subscribe());
-        let proxy = Proxy::new(rules, mirror.services.clone(), self.connections.clone());
+        let proxy = Proxy::new(
+            rules,
+            mirror.services.clone(),
+            mirror.isolation.clone(),
+            self.connections.clone(),
+        );
         server::serve(listener, tls, proxy).boxed()
     }
 }

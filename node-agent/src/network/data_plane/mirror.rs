@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kontiki_rules::ingress::{HostOwners, shared_hosts};
 use kontiki_rules::objects;
+use parking_lot::RwLock;
 use rustls::sign::CertifiedKey;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -15,6 +16,7 @@ use tokio::sync::watch;
 
 use crate::network::desired::{Group, Name, Peers};
 use crate::network::ingress::certificates::{self, Certificates};
+use crate::network::ingress::isolation::{Fact, Isolation, Subject};
 use crate::network::ingress::passwords::{Passwords, UserLists};
 use crate::network::ingress::server::fallback_certificate;
 use crate::network::ingress::table::Table;
@@ -26,6 +28,7 @@ pub(super) struct Mirror {
     pub certificates: watch::Sender<Arc<Certificates>>,
     pub passwords: watch::Sender<Passwords>,
     pub peers: Arc<Peers>,
+    pub isolation: Arc<RwLock<Isolation>>,
 
     ingresses: BTreeMap<Name, Arc<Ingress>>,
     classes: BTreeMap<Name, Arc<IngressClass>>,
@@ -33,6 +36,8 @@ pub(super) struct Mirror {
     fallback: Arc<CertifiedKey>,
     /// Whether `table` and `certificates` lack a change.
     is_stale: bool,
+    /// The changes that `isolation` lacks. A part of them could open a pod.
+    facts: Vec<(Subject, Option<Fact>)>,
 }
 
 impl Mirror {
@@ -50,16 +55,18 @@ impl Mirror {
             certificates: watch::Sender::new(Arc::new(none)),
             passwords: watch::Sender::default(),
             peers: Arc::default(),
+            isolation: Arc::default(),
             ingresses: BTreeMap::new(),
             classes: BTreeMap::new(),
             keys: BTreeMap::new(),
             fallback,
             is_stale: false,
+            facts: Vec::new(),
         })
     }
 
-    /// Sets an object, or removes it if there is no `json`. Changes of Ingresses, their classes and
-    /// their certificates take effect only with [`Self::publish`].
+    /// Sets an object, or removes it if there is no `json`. Changes of Ingresses, their classes,
+    /// certificates and isolation take effect only with [`Self::publish`].
     pub(super) fn set(&mut self, group: Group, name: Name, json: Option<&RawValue>) {
         match group {
             Group::Service(service) => {
@@ -92,11 +99,21 @@ impl Mirror {
                 self.passwords.send_modify(|all| replace(all, name, users));
             }
             Group::Peers => self.peers = parse(&name, json).unwrap_or_default(),
+            Group::Isolation(subject) => {
+                let fact = parse(&name, json).and_then(Arc::into_inner);
+                self.facts.push((subject, fact));
+            }
         }
     }
 
-    /// Rebuilds the routing table and the certificates, if they are stale.
+    /// Updates the isolation, and rebuilds the routing table and the certificates if they are stale.
     pub(super) fn publish(&mut self) {
+        let mut isolation = self.isolation.write();
+        for (subject, fact) in std::mem::take(&mut self.facts) {
+            isolation.set(subject, fact);
+        }
+        drop(isolation);
+
         if !std::mem::take(&mut self.is_stale) {
             return;
         }

@@ -1,6 +1,7 @@
 //! The certificates of Ingresses, chosen by the host name that a client sends when it connects.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Secret;
@@ -19,8 +20,9 @@ pub(crate) type SecretName = (String, String);
 #[derive(Debug)]
 pub(crate) struct Certificates {
     by_host: ByHost<Arc<CertifiedKey>>,
-    /// For clients that connect to an address, and so send no name. Behind a load balancer, the
-    /// address that they have used is unknown here, so there is only one such certificate.
+    /// For clients that connect to an address, and so send no name.
+    by_address: BTreeMap<IpAddr, Arc<CertifiedKey>>,
+    /// Behind a load balancer or NAT, the address that such a client has used is unknown here.
     for_addresses: Option<Arc<CertifiedKey>>,
     /// The certificate for all other hosts. No client trusts it, but those that do not ask for
     /// trust can connect.
@@ -35,6 +37,7 @@ impl Certificates {
         fallback: Arc<CertifiedKey>,
     ) -> Self {
         let mut by_host = ByHost::default();
+        let mut by_address = BTreeMap::new();
         let mut for_addresses = None;
         // A certificate may have thousands of names, and thousands of entries may refer to it.
         let mut read = BTreeSet::new();
@@ -54,7 +57,10 @@ impl Certificates {
                     Some(hosts) => hosts.clone(),
                     None if read.insert(secret) => {
                         let owner = owner(certificate);
-                        if !owner.addresses.is_empty() {
+                        for address in owner.addresses {
+                            by_address
+                                .entry(address)
+                                .or_insert_with(|| certificate.clone());
                             for_addresses.get_or_insert_with(|| certificate.clone());
                         }
                         owner.dns_names
@@ -99,17 +105,30 @@ impl Certificates {
 
         Self {
             by_host,
+            by_address,
             for_addresses,
             fallback,
         }
     }
 
-    pub(crate) fn find(&self, host: Option<&str>) -> Arc<CertifiedKey> {
+    /// `address` is the one at which the connection has arrived.
+    pub(crate) fn find(&self, host: Option<&str>, address: IpAddr) -> Arc<CertifiedKey> {
         let found = match host {
             Some(host) => self.by_host.matching(host).next(),
-            None => self.for_addresses.as_ref(),
+            None => self
+                .by_address
+                .get(&address)
+                .or(self.for_addresses.as_ref()),
         };
         found.unwrap_or(&self.fallback).clone()
+    }
+
+    /// Whether the host of a request, which may be an address, has a certificate of an Ingress.
+    pub(crate) fn covers(&self, host: &str) -> bool {
+        match host.trim_matches(['[', ']']).parse() {
+            Ok(address) => self.by_address.contains_key(&address),
+            Err(_) => self.by_host.matching(host).next().is_some(),
+        }
     }
 }
 
@@ -171,6 +190,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    const NODE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 9));
 
     fn secret(hosts: &[&str]) -> Secret {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
@@ -234,7 +255,11 @@ mod tests {
             (Some("lost.org"), "fallback"),
             (None, "fallback"),
         ] {
-            assert_eq!(names(&certificates.find(host)), [expected], "{host:?}");
+            assert_eq!(
+                names(&certificates.find(host, NODE)),
+                [expected],
+                "{host:?}"
+            );
         }
     }
 
@@ -270,13 +295,13 @@ mod tests {
         let certificates = Certificates::new(&all, &owners, &secrets.into(), fallback);
 
         assert_eq!(
-            ["shop.org", "other.org"].map(|host| names(&certificates.find(Some(host))).len()),
+            ["shop.org", "other.org"].map(|host| names(&certificates.find(Some(host), NODE)).len()),
             [1, 2]
         );
     }
 
     #[test]
-    fn a_client_without_a_name_gets_the_first_certificate_with_an_address() {
+    fn a_client_without_a_name_gets_the_certificate_of_its_address_or_else_the_first_with_any() {
         let ingress = json!({"metadata": {"namespace": "n"}, "spec": {"tls": [
             {"secretName": "limited", "hosts": ["limited"]},
             {"secretName": "named"},
@@ -288,7 +313,7 @@ mod tests {
             &["limited", "192.0.2.1"][..],
             &["named"],
             &["first", "192.0.2.1"],
-            &["second", "192.0.2.1"],
+            &["second", "192.0.2.1", "192.0.2.2"],
         ]
         .map(|hosts| {
             let name = ("n".to_owned(), hosts[0].to_owned());
@@ -303,8 +328,9 @@ mod tests {
             fallback,
         );
 
-        assert_eq!(names(&certificates.find(None)), ["first"]);
-        assert_eq!(names(&certificates.find(Some("other"))), ["fallback"]);
+        let at = |last| names(&certificates.find(None, [192, 0, 2, last].into()));
+        assert_eq!([1, 2, 3].map(at), [["first"], ["second"], ["first"]]);
+        assert_eq!(names(&certificates.find(Some("other"), NODE)), ["fallback"]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! controller keeps its ports.
 
 pub(crate) mod gateways;
+pub(crate) mod isolation;
 mod passwords;
 mod secrets;
 mod sockets;
@@ -63,16 +64,28 @@ impl Served {
     }
 }
 
+/// Where the driver publishes what it learns.
+#[derive(Clone, Copy)]
+pub(crate) struct Outputs<'a> {
+    pub desired: &'a Desired,
+    pub owners: &'a NodeOwners,
+    /// `None` until the Ingresses are listed.
+    pub has_ingresses: &'a watch::Sender<Option<bool>>,
+}
+
 /// Never returns. `starting` is dropped once the data plane has been given all that it needs.
 pub(crate) async fn serve(
     client: Client,
     config: &AgentConfig,
     services: &Services,
-    desired: &Desired,
-    table: &NodeOwners,
+    outputs: Outputs<'_>,
     recorder: Recorder,
     starting: TaskTrackerToken,
 ) {
+    let Outputs {
+        desired, owners, ..
+    } = outputs;
+
     // Earlier, requests would get an error, and the proxy could take the port of a load balancer.
     services.ports_are_held().await;
 
@@ -89,7 +102,7 @@ pub(crate) async fn serve(
     );
     let passwords = passwords::keep(poller(Group::Passwords), served.subscribe(), problems());
 
-    let sockets = Sockets::new(client.clone(), config, desired, table, recorder.clone());
+    let sockets = Sockets::new(client.clone(), config, desired, owners, recorder.clone());
     let opening = async {
         // A client of a restarted agent must get neither the fallback certificate nor a refusal.
         fetching.close();
@@ -100,8 +113,7 @@ pub(crate) async fn serve(
     let following = follow(
         client.clone(),
         &served,
-        desired,
-        table,
+        outputs,
         certified.subscribe(),
         problems(),
     );
@@ -148,8 +160,11 @@ async fn keep_certificates(
 async fn follow(
     client: Client,
     served: &watch::Sender<Arc<Served>>,
-    desired: &Desired,
-    table: &NodeOwners,
+    Outputs {
+        desired,
+        owners: table,
+        has_ingresses,
+    }: Outputs<'_>,
     mut certified: watch::Receiver<Vec<Use>>,
     mut problems: Problems,
 ) {
@@ -220,6 +235,7 @@ async fn follow(
         let reserved: Vec<_> = placeholders.iter().cloned().map(Arc::new).collect();
         let all = reserved.iter().chain(&now.ingresses);
         desired.set(Group::Ingresses, all.map(with_name));
+        has_ingresses.send_replace(Some(!now.ingresses.is_empty()));
         served.send_replace(Arc::new(now));
     }
 }

@@ -12,6 +12,7 @@ mod hashing;
 mod ingresses;
 mod link;
 mod names;
+mod own_ports;
 mod pods;
 mod proxy;
 mod silence;
@@ -20,7 +21,7 @@ mod tests;
 
 use std::convert::Infallible;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use hyper::service::service_fn;
@@ -28,6 +29,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto;
 use kontiki_connections::limits::HEADERS_MAX;
 use kontiki_connections::{Connection, GuardedIo, Io, Permit, Timeouts};
+use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::net::{TcpListener, TcpStream};
@@ -65,11 +67,19 @@ pub(crate) fn fallback_certificate() -> io::Result<Arc<CertifiedKey>> {
 }
 
 #[derive(Debug)]
-struct Resolver(watch::Receiver<Arc<Certificates>>);
+struct Resolver {
+    certificates: watch::Receiver<Arc<Certificates>>,
+    /// Where the connection has arrived.
+    address: IpAddr,
+}
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, client: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.borrow().find(client.server_name()))
+        Some(
+            self.certificates
+                .borrow()
+                .find(client.server_name(), self.address),
+        )
     }
 }
 
@@ -84,24 +94,60 @@ impl ResolvesServerCert for GatewayResolver {
     }
 }
 
+/// The TLS of a port.
+pub(crate) struct Tls {
+    config: Arc<ServerConfig>,
+    /// Those of Ingresses, which also depend on the address of a connection.
+    certificates: Option<watch::Receiver<Arc<Certificates>>>,
+}
+
 /// Accepts HTTPS with the current certificates.
-pub(crate) fn tls(certificates: watch::Receiver<Arc<Certificates>>) -> TlsAcceptor {
-    acceptor(Arc::new(Resolver(certificates)))
+pub(crate) fn tls(certificates: watch::Receiver<Arc<Certificates>>) -> Tls {
+    let resolver = Resolver {
+        certificates: certificates.clone(),
+        address: Ipv4Addr::UNSPECIFIED.into(),
+    };
+    Tls {
+        config: tls_config(Arc::new(resolver)),
+        certificates: Some(certificates),
+    }
 }
 
-pub(crate) fn gateway_tls(port: watch::Receiver<GatewayPort>) -> TlsAcceptor {
-    acceptor(Arc::new(GatewayResolver(port)))
+pub(crate) fn gateway_tls(port: watch::Receiver<GatewayPort>) -> Tls {
+    Tls {
+        config: tls_config(Arc::new(GatewayResolver(port))),
+        certificates: None,
+    }
 }
 
-fn acceptor(resolver: Arc<dyn ResolvesServerCert>) -> TlsAcceptor {
+fn tls_config(resolver: Arc<dyn ResolvesServerCert>) -> Arc<ServerConfig> {
     let mut config = kontiki_tls::server(None).with_cert_resolver(resolver);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    TlsAcceptor::from(Arc::new(config))
+    Arc::new(config)
 }
 
-/// Accepts connections, with TLS if there is an acceptor. Never returns. When dropped, open
+impl Tls {
+    fn acceptor(&self, stream: &TcpStream) -> TlsAcceptor {
+        let (Some(certificates), Ok(local)) = (&self.certificates, stream.local_addr()) else {
+            return self.config.clone().into();
+        };
+
+        // rustls does not tell a resolver about the socket. The copy shares the cache of sessions.
+        let mut config = ServerConfig::clone(&self.config);
+        config.cert_resolver = Arc::new(Resolver {
+            certificates: certificates.clone(),
+            address: local.ip().to_canonical(),
+        });
+        Arc::new(config).into()
+    }
+}
+
+/// Accepts connections, with TLS if there is any. Never returns. When dropped, open
 /// connections go on.
-pub(crate) async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, proxy: Arc<Proxy>) {
+pub(crate) async fn serve(listener: TcpListener, tls: Option<Tls>, proxy: Arc<Proxy>) {
+    let own_ports = &proxy.backends.own_ports;
+    let _listening = listener.local_addr().map(|address| own_ports.add(address));
+
     loop {
         let accepted = proxy
             .gate
@@ -109,13 +155,11 @@ pub(crate) async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, proxy
         let (stream, peer, permit) = accepted.await;
 
         let address = peer.ip().to_canonical();
-        proxy.connections.tasks.spawn(connection(
-            stream,
-            address,
-            tls.clone(),
-            proxy.clone(),
-            permit,
-        ));
+        let acceptor = tls.as_ref().map(|tls| tls.acceptor(&stream));
+        proxy
+            .connections
+            .tasks
+            .spawn(connection(stream, address, acceptor, proxy.clone(), permit));
     }
 }
 

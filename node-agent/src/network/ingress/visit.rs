@@ -10,6 +10,7 @@ use http::{Method, StatusCode, Uri};
 use kontiki_rules::ingress::{Template, Variable};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
+use super::certificates::Certificates;
 use super::forwarding::Client;
 use super::path::{IN_PATH, escape, normalise, plain_path};
 use super::table::{Comparison, Rule, Table};
@@ -76,6 +77,14 @@ impl RoutedRequest {
             has_certificate: table.has_certificate(&host, rule),
             host,
         })
+    }
+
+    /// Lets a rule that authenticates redirect to HTTPS wherever the host's certificate comes from.
+    /// The table knows only the hosts that `spec.tls` lists, and not the names in certificates.
+    pub(crate) fn protect_credentials(&mut self, certificates: &Certificates) {
+        let access = &self.rule.settings.access;
+        let authenticates = access.basic.is_some() || access.external.is_some();
+        self.has_certificate |= authenticates && certificates.covers(&self.host);
     }
 
     /// The URL that the backend gets, or the proxy's own answer. As in nginx, this comes before the

@@ -8,13 +8,16 @@ use http::uri::Scheme;
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use kontiki_rules::ingress::Upstream;
+use parking_lot::RwLock;
 
 use super::link::{Link, Tls};
 use super::names::Names;
+use super::own_ports::OwnPorts;
 use super::pods::{Pods, RequestBody};
 use crate::limits::INGRESS_PASSES_MAX;
 use crate::network::ingress::endpoints::{Endpoints, Protocol, Unavailable, endpoints};
 use crate::network::ingress::forwarding::has_unknown_coding;
+use crate::network::ingress::isolation::{Isolation, Way};
 use crate::network::ingress::{Backend, Reply, TOO_LARGE, aliases};
 use crate::network::services::driver::Services;
 
@@ -25,6 +28,8 @@ const LOOP_MARK: &str = "kontiki";
 
 pub(super) struct Backends {
     services: Arc<Services>,
+    isolation: Arc<RwLock<Isolation>>,
+    pub own_ports: OwnPorts,
     names: Names,
     pods: Pods,
 }
@@ -38,9 +43,11 @@ pub(super) struct Destination {
 }
 
 impl Backends {
-    pub(super) fn new(services: Arc<Services>) -> Self {
+    pub(super) fn new(services: Arc<Services>, isolation: Arc<RwLock<Isolation>>) -> Self {
         Self {
             services,
+            isolation,
+            own_ports: OwnPorts::default(),
             names: Names::new(),
             pods: Pods::default(),
         }
@@ -53,8 +60,10 @@ impl Backends {
             .map_err(unavailable)
     }
 
+    /// Finds the addresses of a backend to which the proxy may connect for `namespace`.
     pub(super) async fn locate(
         &self,
+        namespace: &str,
         backend: &Backend,
         upstream: &Upstream,
         client: IpAddr,
@@ -79,6 +88,9 @@ impl Backends {
             addresses,
             protocol,
         } = found.map_err(unavailable)?;
+        let addresses = self
+            .permitted(namespace, backend, addresses)
+            .map_err(unavailable)?;
 
         let is_outside = name.is_some();
         let link = Link {
@@ -98,6 +110,35 @@ impl Backends {
             link,
             is_outside,
         })
+    }
+
+    fn permitted(
+        &self,
+        namespace: &str,
+        backend: &Backend,
+        mut addresses: Vec<SocketAddr>,
+    ) -> Result<Vec<SocketAddr>, Unavailable> {
+        // An endpoint may be on the node: it is a pod on the host network, or an administrator's.
+        if matches!(backend, Backend::Host { .. }) {
+            addresses.retain(|address| !self.own_ports.is_other_program(*address));
+            if addresses.is_empty() {
+                return Err("the host name leads to the proxy's own node");
+            }
+        }
+
+        let way = match backend {
+            Backend::Service { name, .. } if name.namespace == namespace => Way::OwnService,
+            Backend::Service { .. } | Backend::Host { .. } | Backend::Resource => Way::Name,
+        };
+        let isolation = self.isolation.read();
+        self.services.read(|services| {
+            addresses.retain(|address| isolation.allows(services, namespace, *address, way));
+        });
+
+        if addresses.is_empty() {
+            return Err("NetworkPolicies do not allow the connection to the backend");
+        }
+        Ok(addresses)
     }
 
     /// Also returns who has answered.

@@ -15,6 +15,7 @@ use super::backends::{Backends, Destination};
 use super::hashing::Hashing;
 use super::proxy::{Body, IncomingRequest, pass_back};
 use crate::limits::{INGRESS_AUTH_BODY_MAX, INGRESS_AUTH_TIMEOUT};
+use crate::network::ingress::certificates::Certificates;
 use crate::network::ingress::external_auth::{self, Additions, remove_all_spellings, unauthorized};
 use crate::network::ingress::passwords::Passwords;
 use crate::network::ingress::table::Table;
@@ -24,6 +25,7 @@ use crate::network::ingress::{Backend, INVALID_URL, Reply, affinity, forwarding}
 
 pub(crate) struct Ingresses {
     table: watch::Receiver<Arc<Table>>,
+    certificates: watch::Receiver<Arc<Certificates>>,
     passwords: watch::Receiver<Passwords>,
     pub(super) trusted: TrustedProxies,
     cluster_domain: String,
@@ -33,12 +35,14 @@ pub(crate) struct Ingresses {
 impl Ingresses {
     pub(crate) fn new(
         table: watch::Receiver<Arc<Table>>,
+        certificates: watch::Receiver<Arc<Certificates>>,
         passwords: watch::Receiver<Passwords>,
         trusted: TrustedProxies,
         cluster_domain: &str,
     ) -> Self {
         Self {
             table,
+            certificates,
             passwords,
             trusted,
             cluster_domain: cluster_domain.to_owned(),
@@ -55,12 +59,13 @@ impl Ingresses {
             .trusted
             .client(arrival.client, &arrival.request.headers);
         let table = self.table.borrow().clone();
-        let visit = RoutedRequest::new(
+        let mut visit = RoutedRequest::new(
             &table,
             arrival.authority.as_ref(),
             &arrival.request,
             arrival.client,
         )?;
+        visit.protect_credentials(&self.certificates.borrow());
         let settings = &visit.rule.settings;
         let origin = arrival.request.headers.get(ORIGIN).cloned();
 
@@ -165,6 +170,7 @@ impl Ingresses {
         let backend = backends.follow(&visit.rule.backend, &self.cluster_domain)?;
         backends
             .locate(
+                &visit.rule.namespace,
                 &backend,
                 &visit.rule.settings.upstream,
                 visit.client.address,
@@ -273,7 +279,12 @@ impl Ingresses {
                     ..Upstream::default()
                 };
                 let mut to = backends
-                    .locate(&backend, &upstream, visit.client.address)
+                    .locate(
+                        &visit.rule.namespace,
+                        &backend,
+                        &upstream,
+                        visit.client.address,
+                    )
                     .await?;
                 // Whoever could pose as the service would decide who gets in.
                 if let Some(tls) = &mut to.link.tls {

@@ -21,6 +21,7 @@ use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
 use kontiki_connections::{BoxError, Ending, Gate, NoMemory, Permit, RequestGuard, ResponseBody};
 use kontiki_rules::ingress::Upstream;
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::Connections;
@@ -28,7 +29,8 @@ use super::backends::Backends;
 use super::ingresses::Ingresses;
 use crate::network::ingress::forwarding::{self, Client};
 use crate::network::ingress::gateway::{GatewayPort, change_headers};
-use crate::network::ingress::{Forward, Reply};
+use crate::network::ingress::isolation::Isolation;
+use crate::network::ingress::{Backend, Forward, Reply};
 use crate::network::services::driver::Services;
 
 pub(super) type Body = Either<Incoming, Full<Bytes>>;
@@ -49,7 +51,7 @@ pub(super) struct IncomingRequest {
 
 pub(crate) struct Proxy {
     rules: Rules,
-    backends: Backends,
+    pub(super) backends: Backends,
     pub(super) gate: Arc<Gate>,
     pub(super) connections: Connections,
 }
@@ -58,13 +60,14 @@ impl Proxy {
     pub(crate) fn new(
         rules: Rules,
         services: Arc<Services>,
+        isolation: Arc<RwLock<Isolation>>,
         connections: Connections,
     ) -> Arc<Self> {
         // The limits are those of the process, however many ports it serves.
         static GATE: LazyLock<Arc<Gate>> = LazyLock::new(|| Gate::new(Limits::of_process()));
         Arc::new(Self {
             rules,
-            backends: Backends::new(services),
+            backends: Backends::new(services, isolation),
             gate: GATE.clone(),
             connections,
         })
@@ -187,9 +190,14 @@ impl Proxy {
             timeout,
         } = port.borrow().route(host, &mut request, rand::random())?;
 
+        // The Service's namespace has written the route, or has allowed it with a ReferenceGrant.
+        let Backend::Service { name, .. } = &backend else {
+            unreachable!("invariant: a Gateway leads only to Services");
+        };
         let to = self
             .backends
             .locate(
+                &name.namespace,
                 &backend,
                 &Upstream {
                     is_grpc,

@@ -17,6 +17,7 @@ use kontiki_rules::network::Network;
 use kontiki_tls::Roots;
 use kontiki_tls::verifier::of_servers;
 use kube::runtime::watcher::Event;
+use parking_lot::RwLock;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -25,6 +26,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
+use crate::network::ingress::isolation::{Fact, Isolation, Subject};
 use crate::network::ingress::passwords::Passwords;
 use crate::network::ingress::table::Table;
 use crate::network::ingress::trusted::TrustedProxies;
@@ -40,6 +42,8 @@ struct World {
     https: SocketAddr,
     table: watch::Sender<Arc<Table>>,
     passwords: watch::Sender<Passwords>,
+    certificates: watch::Sender<Arc<Certificates>>,
+    isolation: Arc<RwLock<Isolation>>,
     certificate: Arc<CertifiedKey>,
     serving: Vec<AbortOnDropHandle<()>>,
 }
@@ -73,8 +77,12 @@ impl World {
             watch::Sender::default(),
             TrustedProxies(vec![Network::ipv4(TRUSTED, 32)]),
         );
+        let certificates = watch::Sender::new(Arc::new(certificates));
+        let isolation = Arc::new(RwLock::new(Isolation::default()));
+        isolation.write().set(Subject::Lists, Some(Fact::Complete));
         let ingresses = Ingresses::new(
             table.subscribe(),
+            certificates.subscribe(),
             passwords.subscribe(),
             trusted,
             "cluster.local",
@@ -82,9 +90,10 @@ impl World {
         let proxy = Proxy::new(
             Rules::Ingresses(Box::new(ingresses)),
             services,
+            isolation.clone(),
             Connections::default(),
         );
-        let tls = tls(watch::Sender::new(Arc::new(certificates)).subscribe());
+        let tls = tls(certificates.subscribe());
         let (mut addresses, mut serving) = (Vec::new(), Vec::new());
         for tls in [None, Some(tls)] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -100,6 +109,8 @@ impl World {
             https: addresses[1],
             table,
             passwords,
+            certificates,
+            isolation,
             certificate,
             serving,
         }

@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::Secret;
 
 use super::*;
 use crate::network::ingress::endpoints::Protocol;
+use crate::network::ingress::isolation::tests::{add_pod, add_policy};
 use crate::network::ingress::passwords::UserLists;
 use crate::network::ingress::visit::tests::ingress;
 
@@ -18,8 +19,12 @@ const LOGIN: (&str, &str) = (
 );
 
 impl World {
-    /// These apply to `/private`. The other paths are open.
+    /// These apply to `/private`. The other paths are open, and no host has a certificate.
     fn annotate(&self, annotations: &[(&str, &str)]) {
+        let fallback = self.certificate.clone();
+        let none = Certificates::new([], &Default::default(), &BTreeMap::new(), fallback);
+        self.certificates.send_replace(Arc::new(none));
+
         let all = [ingress("/private", annotations), ingress("/", &[])];
         self.table
             .send_replace(Arc::new(Table::new(&all, &Default::default())));
@@ -147,6 +152,41 @@ async fn any_failure_of_the_authentication_service_denies() {
         world.annotate(&[("auth-url", url)]);
         check(&world.get("/private", "Cookie: 200\n").await, 500, &[why]);
     }
+}
+
+#[tokio::test]
+async fn a_password_is_not_taken_over_http_wherever_the_hosts_certificate_comes_from() {
+    let world = World::start(pod().await, &[1], None).await;
+    let certificates = world.certificates.borrow().clone();
+    world.annotate(&BASIC);
+    world.set_users("ann:{PLAIN}sesame");
+    world.certificates.send_replace(certificates);
+
+    let location = "Location: https://shop.org/private";
+    check(&world.get("/private", CORRECT).await, 308, &[location]);
+    check(&world.get("/public", "").await, 200, &[]);
+}
+
+#[tokio::test]
+async fn auth_url_reaches_another_namespace_only_while_no_policy_closes_it() {
+    let world = World::start(pod().await, &[1], None).await;
+    let mut foreign = ingress("/", &[LOGIN, ("ssl-redirect", "false")]);
+    foreign.metadata.namespace = Some("other".to_owned());
+    let table = Table::new([&foreign], &Default::default());
+    world.table.send_replace(Arc::new(table));
+    check(&world.get("/", "Cookie: 403\n").await, 403, &[]);
+
+    add_pod(&mut world.isolation.write(), "default", "127.0.0.1");
+    add_policy(&mut world.isolation.write(), "default", &json!({}));
+    check(
+        &world.get("/", "Cookie: 403\n").await,
+        500,
+        &["NetworkPolicies"],
+    );
+
+    // The pod's own namespace can still publish it.
+    world.annotate(&[LOGIN]);
+    check(&world.get("/private", "Cookie: 200\n").await, 200, &[]);
 }
 
 #[tokio::test]
@@ -356,7 +396,7 @@ async fn every_url_that_nginx_accepts_reaches_the_backend() {
 
 #[tokio::test]
 async fn a_request_that_keeps_leaving_the_cluster_is_stopped() {
-    let backends = backends::Backends::new(Services::of(Objects::default()));
+    let backends = backends::Backends::new(Services::of(Objects::default()), Arc::default());
     let link = link::Link {
         protocol: Protocol::Http1,
         tls: None,
