@@ -169,14 +169,13 @@ pub trait Images: Send + Sync {
     /// Resolves a reference at its registry and downloads missing layers. Concurrent pulls of one
     /// reference are coalesced.
     async fn pull(&self, reference: &str, credentials: &[Credential]) -> Result<Image, PullError>;
-    /// Like [`pull`](Self::pull), for a caller that has an image to fall back on. The registry and
-    /// each mirror have only `timeout` for their first response. The error is
-    /// [`PullError::Unreachable`] only if none has said what the reference stands for.
+    /// Like [`pull`](Self::pull), for a caller that has an image to fall back on. It skips a
+    /// registry or mirror that has just been silent. The error is [`PullError::Unreachable`] only
+    /// if none has said what the reference stands for.
     async fn pull_if_reachable(
         &self,
         reference: &str,
         credentials: &[Credential],
-        _timeout: Duration,
     ) -> Result<Image, PullError> {
         self.pull(reference, credentials).await
     }

@@ -53,6 +53,9 @@ pub(crate) const PROVIDER_CACHE_ENTRIES_MAX: usize = 1000;
 /// This timeout is for a response's head, including the connection, and for the whole body of a
 /// document.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Imported images start without a registry for this multiple of the time for which it has kept a
+/// request waiting in vain.
+pub(crate) const SILENCE_KEPT_FACTOR: u32 = 10;
 /// Fails a layer download that makes no progress.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often in a row the download of a layer resumes without getting new data.

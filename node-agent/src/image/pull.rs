@@ -5,7 +5,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
@@ -32,8 +31,8 @@ use crate::keyed_lock::KeyedLock;
 struct Pull {
     result: OnceCell<Result<Image, PullError>>,
     progress: Mutex<Progress>,
-    /// How long each source has for its first response, if less than for any other.
-    first_response_timeout: Option<Duration>,
+    /// Whether the caller has an image to use if no source answers.
+    has_fallback: bool,
     /// Whether a source has said what the reference stands for.
     is_resolved: AtomicBool,
 }
@@ -173,8 +172,7 @@ impl PullingStore {
         let pulled = self
             .pull_from(reference, reference, credentials, pull)
             .await;
-        let has_fallback = pull.first_response_timeout.is_some();
-        let is_fallback_stale = has_fallback && pull.is_resolved.load(Ordering::Relaxed);
+        let is_fallback_stale = pull.has_fallback && pull.is_resolved.load(Ordering::Relaxed);
         let error = match pulled {
             Ok(image) => return Ok(image),
             Err(PullError::Unreachable(text)) if is_fallback_stale => PullError::Failed(text),
@@ -248,11 +246,12 @@ impl PullingStore {
 
         // The pull is anonymous only if no credential matches.
         let mut left = attempts.into_iter();
-        let mut first_response_timeout = pull.first_response_timeout;
         loop {
             let (credential, access) = left.next().unwrap_or((None, Access::Everyone));
             let session = self.registry.session(source, reference, credential)?;
-            let session = session.with_first_response_timeout(first_response_timeout.take());
+            if pull.has_fallback {
+                session.check_silence()?;
+            }
             match resolve(&session, &self.store, reference).await {
                 Ok(resolved) => return Ok((Arc::new(session), access, resolved)),
                 Err(PullError::Refused(_)) if left.len() > 0 => {}
@@ -434,10 +433,9 @@ impl Images for PullingStore {
         &self,
         text: &str,
         credentials: &[Credential],
-        timeout: Duration,
     ) -> Result<Image, PullError> {
         let pull = Pull {
-            first_response_timeout: Some(timeout),
+            has_fallback: true,
             ..Pull::default()
         };
         self.pull_once(text, credentials, pull).await

@@ -10,13 +10,15 @@ pub(super) mod config;
 
 pub(crate) mod challenge;
 mod response;
+mod silence;
 mod throttling;
 mod tls;
 mod transport;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, HeaderMap, LOCATION, RANGE, WWW_AUTHENTICATE};
@@ -31,12 +33,11 @@ use self::challenge::Challenge;
 use self::config::Registries;
 pub(super) use self::response::excerpt;
 use self::response::{Failure, document, failure};
+use self::silence::Silences;
 use self::throttling::Throttled;
 use self::transport::Transport;
 use super::digest::{self, Digest};
-use super::limits::{
-    REDIRECTS_MAX, RESPONSE_TIMEOUT, RETRIES_MAX, RETRY_DELAY_FIRST, RETRY_WAIT_MAX,
-};
+use super::limits::{REDIRECTS_MAX, RETRIES_MAX, RETRY_DELAY_FIRST, RETRY_WAIT_MAX};
 use super::reference::Reference;
 use super::{Credential, PullError};
 
@@ -53,6 +54,7 @@ pub(crate) struct ManifestBytes {
 pub(crate) struct Registry {
     transport: Arc<Transport>,
     throttled: Arc<Mutex<Throttled>>,
+    silences: Arc<Mutex<Silences>>,
 }
 
 /// Requests for one image, with the authorizations that were granted for it.
@@ -65,8 +67,8 @@ pub(crate) struct Session {
     query: String,
     credential: Option<Credential>,
     authorizations: Mutex<HashMap<Endpoint, String>>,
-    /// Replaces [`RESPONSE_TIMEOUT`] for the next request.
-    first_response_timeout: Mutex<Option<Duration>>,
+    /// Only the first request tells whether the registry is there at all.
+    has_sent: AtomicBool,
 }
 
 /// A request, apart from the URL and the authorization, which change with each redirect.
@@ -92,6 +94,7 @@ impl Registry {
         Self {
             transport: Arc::new(Transport::new(registries, proxies)),
             throttled: Arc::default(),
+            silences: Arc::default(),
         }
     }
 
@@ -121,17 +124,18 @@ impl Registry {
             base,
             credential,
             authorizations: Mutex::default(),
-            first_response_timeout: Mutex::default(),
+            has_sent: AtomicBool::new(false),
         })
     }
 }
 
 impl Session {
-    pub(crate) fn with_first_response_timeout(self, timeout: Option<Duration>) -> Self {
-        Self {
-            first_response_timeout: Mutex::new(timeout),
-            ..self
-        }
+    /// Repeats the error of a registry that has just kept another pull waiting in vain.
+    pub(crate) fn check_silence(&self) -> Result<(), PullError> {
+        self.registry
+            .silences
+            .lock()
+            .check(&self.home, Instant::now())
     }
 
     /// Asks for the digest of a tag with HEAD, which Docker Hub does not count as a pull. `None` if
@@ -356,10 +360,13 @@ impl Session {
             request = request.header(AUTHORIZATION, authorization);
         }
 
-        let timeout = self.first_response_timeout.lock().take();
-        let timeout = timeout.unwrap_or(RESPONSE_TIMEOUT);
-        let transport = &self.registry.transport;
-        transport.send(&self.home, url, request, timeout).await
+        let started = Instant::now();
+        let sent = self.registry.transport.send(&self.home, url, request).await;
+        if !self.has_sent.swap(true, Ordering::Relaxed) {
+            let mut silences = self.registry.silences.lock();
+            silences.record(&self.home, sent.as_ref().err(), started, Instant::now());
+        }
+        sent
     }
 }
 

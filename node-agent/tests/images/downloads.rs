@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kontiki_node_agent::image::pull::PullingStore;
 use kontiki_node_agent::image::{Credential, Images as _, Progress, PullError, pull_with_progress};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::artifacts::{Artifact, Layer, digest};
 use crate::registry::{Access, Fault, Registry};
@@ -98,26 +99,37 @@ async fn the_registry_is_asked_only_if_the_mirror_fails() {
 }
 
 #[tokio::test]
-async fn only_the_first_response_of_a_registry_has_to_be_quick() {
-    let slow = Fault::Throttled {
-        seconds: 3,
-        times: 1,
-    };
-    let registry = registry(Access::Token, Some(slow)).await;
+async fn a_registry_whose_first_response_takes_seconds_is_reachable() {
+    let registry = registry(Access::Open, None).await;
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let name = format!("{}/team/app:1", relay.local_addr().unwrap());
     let dir = tempfile::tempdir().unwrap();
     let store = PullingStore::open(dir.path()).unwrap();
 
-    let name = registry.name("app:1");
-    let pulled = store
-        .pull_if_reachable(&name, &[], Duration::from_secs(2))
-        .await;
+    let relaying = async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let mut copies = tokio::task::JoinSet::new();
+        loop {
+            let (mut client, _) = relay.accept().await.unwrap();
+            let mut server = TcpStream::connect(registry.address().to_string())
+                .await
+                .unwrap();
+            copies.spawn(
+                async move { tokio::io::copy_bidirectional(&mut client, &mut server).await },
+            );
+        }
+    };
+    let pulled = tokio::select! {
+        pulled = store.pull_if_reachable(&name, &[]) => pulled,
+        never = relaying => never,
+    };
 
     assert_eq!(pulled.unwrap().id, artifact().id());
 }
 
 #[tokio::test]
-async fn a_silent_registry_is_unreachable_although_its_mirror_answers() {
-    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+async fn a_silent_registry_is_unreachable_although_its_mirror_answers_and_delays_only_one_pull() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = silent.local_addr().unwrap();
     let mirror = Registry::start(Access::Open).await;
     let mirrors = vec![format!("{address}={}", mirror.address()).parse().unwrap()];
@@ -125,16 +137,20 @@ async fn a_silent_registry_is_unreachable_although_its_mirror_answers() {
     let store = PullingStore::open(dir.path())
         .unwrap()
         .with_mirrors(mirrors);
-
     let name = format!("{address}/team/app:1");
-    let pulled = store
-        .pull_if_reachable(&name, &[], Duration::from_secs(1))
-        .await;
 
-    assert!(
-        matches!(&pulled, Err(PullError::Unreachable(text)) if text.contains("no response within 1 s")),
-        "{pulled:?}"
-    );
+    let hanging_up = async {
+        let _connection = silent.accept().await.unwrap();
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    };
+    let (first, ()) = tokio::join!(store.pull_if_reachable(&name, &[]), hanging_up);
+    let second = tokio::select! {
+        pulled = store.pull_if_reachable(&name, &[]) => pulled,
+        _ = silent.accept() => panic!("the registry is asked again"),
+    };
+
+    assert!(matches!(first, Err(PullError::Unreachable(_))), "{first:?}");
+    assert_eq!(second, first);
 }
 
 #[tokio::test]
@@ -144,9 +160,7 @@ async fn a_registry_that_has_named_the_image_is_not_unreachable() {
     let store = PullingStore::open(dir.path()).unwrap();
 
     let name = registry.name("app:1");
-    let pulled = store
-        .pull_if_reachable(&name, &[], Duration::from_secs(30))
-        .await;
+    let pulled = store.pull_if_reachable(&name, &[]).await;
 
     assert!(
         matches!(&pulled, Err(PullError::Failed(text)) if text.contains("503")),

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, Uri};
@@ -20,6 +19,7 @@ use rustls::{AlertDescription, CertificateError};
 use super::config::{Registries, host_key};
 use super::tls::Tls;
 use crate::image::PullError;
+use crate::image::limits::RESPONSE_TIMEOUT;
 use crate::image::reference::{Reference, is_loopback};
 
 type Client = kontiki_http_client::Client<Empty<Bytes>>;
@@ -101,14 +101,12 @@ impl Transport {
         })
     }
 
-    /// `home` is the registry on whose behalf the request is sent. Follows no redirect. `timeout`
-    /// is for the response's head, including the connection.
+    /// `home` is the registry on whose behalf the request is sent. Follows no redirect.
     pub(super) async fn send(
         &self,
         home: &Endpoint,
         url: &Uri,
         request: http::request::Builder,
-        timeout: Duration,
     ) -> Result<Response<Incoming>, PullError> {
         let target = self.check_target(home, url)?;
         let request = request
@@ -117,7 +115,9 @@ impl Transport {
             .map_err(|error| PullError::Failed(error.to_string()))?;
 
         let what =
-            match tokio::time::timeout(timeout, self.client(home, &target).send(request)).await {
+            match tokio::time::timeout(RESPONSE_TIMEOUT, self.client(home, &target).send(request))
+                .await
+            {
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error)) => match error.tls().and_then(remedy) {
                     Some(remedy) => format!("{error} ({remedy} in the registries file)"),
@@ -125,7 +125,7 @@ impl Transport {
                 },
                 Err(_) => format!(
                     "no response within {} s{}",
-                    timeout.as_secs(),
+                    RESPONSE_TIMEOUT.as_secs(),
                     self.proxies.mention(url)
                 ),
             };

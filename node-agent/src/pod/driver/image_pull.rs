@@ -1,7 +1,7 @@
 //! Provides the image for a container start, according to the pull policy.
 //!
 //! `Always` contacts the registry. An imported image may not exist in any registry, so it is used
-//! if the registry does not begin to respond within [`IMPORTED_TIMEOUT`]; see [`crate::image`].
+//! if the registry cannot be reached; see [`crate::image`].
 
 #![allow(clippy::disallowed_methods)]
 
@@ -21,8 +21,6 @@ use crate::pod::go_duration::go_duration;
 use crate::pod::machine::ImageRef;
 use crate::pod::pull_secrets;
 
-/// How long to wait for the registry's first response if the image was imported.
-const IMPORTED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between the Events about a long pull.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -152,14 +150,13 @@ async fn find_or_pull(
     }
 
     let present = usable(context, pod, context.images.resolve(&name).await).await;
-    let already_present = |image| {
-        let message = format!("Container image \"{name}\" already present on machine");
-        record(false, "Pulled", message);
-        Ok(image)
-    };
     let present = match (decide(policy(container), present.is_some()), present) {
         (Decision::Pull, present) => present,
-        (Decision::Use, Some(image)) => return already_present(image),
+        (Decision::Use, Some(image)) => {
+            let message = format!("Container image \"{name}\" already present on machine");
+            record(false, "Pulled", message);
+            return Ok(image);
+        }
         (Decision::Use | Decision::Refuse, _) => {
             let message =
                 format!("Container image \"{name}\" is not present with pull policy of Never");
@@ -179,7 +176,7 @@ async fn find_or_pull(
     };
 
     match pull(context, pod, &name, present, report).await {
-        Ok((image, true)) => {
+        Ok((image, None)) => {
             let took = go_duration(Timestamp::now().duration_since(started));
             let size = image.size_bytes;
             let message = format!(
@@ -188,7 +185,13 @@ async fn find_or_pull(
             record(false, "Pulled", message);
             Ok(image)
         }
-        Ok((image, false)) => already_present(image),
+        Ok((image, Some(why))) => {
+            let message = format!(
+                "Container image \"{name}\" already present on machine, and its registry cannot be reached: {why}"
+            );
+            record(false, "Pulled", message);
+            Ok(image)
+        }
         Err(error) => {
             let cause = format!("to pull image \"{name}\": {error}");
             record(true, "Failed", format!("Failed {cause}"));
@@ -214,27 +217,27 @@ async fn usable(context: &Arc<Context>, pod: &Pod, present: Option<Image>) -> Op
     is_open.then_some(image)
 }
 
-/// Returns the image and whether the registry provided it.
+/// Returns the image and, if it is the imported one, why the registry has not provided it.
 async fn pull(
     context: &Arc<Context>,
     pod: &Pod,
     name: &str,
     present: Option<Image>,
     report: impl Fn(Progress),
-) -> Result<(Image, bool), PullError> {
+) -> Result<(Image, Option<String>), PullError> {
     let imported = present.filter(|image| image.origin == Origin::Imported);
     let credentials = pull_credentials(context, pod).await;
     let images = &context.images;
     let pull = match imported {
         None => images.pull(name, &credentials),
-        Some(_) => images.pull_if_reachable(name, &credentials, IMPORTED_TIMEOUT),
+        Some(_) => images.pull_if_reachable(name, &credentials),
     };
     let progress = || images.progress(name, &credentials);
     let tick = || progress().into_iter().for_each(&report);
 
     match (follow_pull(pull, PROGRESS_INTERVAL, tick).await, imported) {
-        (Err(PullError::Unreachable(_)), Some(imported)) => Ok((imported, false)),
-        (pulled, _) => pulled.map(|image| (image, true)),
+        (Err(PullError::Unreachable(why)), Some(imported)) => Ok((imported, Some(why))),
+        (pulled, _) => pulled.map(|image| (image, None)),
     }
 }
 
