@@ -33,6 +33,12 @@ plugins:
     kind: PodSecurityConfiguration
     defaults: {enforce: restricted}
 ";
+const LIMIT_RANGE: &str = "
+apiVersion: v1
+kind: LimitRange
+metadata: {name: pods}
+spec: {limits: [{type: Pod, min: {cpu: 100m}}]}
+";
 
 #[test]
 fn one_command_opens_one_namespace_to_top_why_trace_and_plan() {
@@ -171,6 +177,25 @@ fn the_command_does_not_lower_the_servers_default_level() {
 
     assert!(!told.contains("become root"), "{told}");
     assert_eq!(level_of(&server, "shop"), "");
+
+    // This refuses the command's pod before Pod Security sees it.
+    server.kubectl("create namespace bank");
+    server.kubectl(&format!("-n bank apply -f - <<'END'\n{LIMIT_RANGE}\nEND"));
+    wait_for("the LimitRange", TIMEOUT, || {
+        let run = "kubectl -n bank run p --image none --dry-run=server";
+        let refusal = server.succeed(&format!(
+            "export KUBECONFIG={KUBECONFIG}; {run} 2>&1 || true"
+        ));
+        refusal.contains("minimum").then_some(())
+    });
+
+    let told = server.succeed("! kontiki kubeconfig --user ann -n bank --out other 2>&1");
+
+    assert!(
+        told.contains("Choose a level with --pod-security"),
+        "{told}"
+    );
+    assert_eq!(level_of(&server, "bank"), "");
 }
 
 fn level_of(server: &Machine, namespace: &str) -> String {

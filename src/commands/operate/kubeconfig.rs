@@ -1,5 +1,6 @@
 //! `kontiki kubeconfig`: issues, lists and revokes credentials.
 
+mod default_level;
 mod grant;
 mod issue;
 mod revoke;

@@ -17,6 +17,8 @@ use kube::{Client, ResourceExt as _};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::default_level::is_restricted;
+
 const RBAC: &str = "rbac.authorization.k8s.io";
 const BINDINGS: &str = "rbac.authorization.k8s.io/v1/rolebindings";
 const NAMESPACES: &str = "v1/namespaces";
@@ -108,7 +110,7 @@ impl Grant<'_> {
              choose its level with --pod-security"
         );
         // The label would replace the servers' stricter default.
-        if self.is_restricted(client).await? {
+        if is_restricted(client, namespace).await? {
             return Ok(Level::Restricted);
         }
 
@@ -124,23 +126,6 @@ impl Grant<'_> {
         );
         self.set_level(client, Level::Baseline, None).await?;
         Ok(Level::Baseline)
-    }
-
-    /// The API does not show its defaults, except by refusing a pod that only `restricted` forbids.
-    async fn is_restricted(&self, client: &Client) -> Result<bool> {
-        let path = api::collection_path("v1/pods", self.namespace) + "?dryRun=All";
-        let pod = json!({
-            "metadata": {"generateName": "level-"},
-            "spec": {"containers": [{"name": "none", "image": "none"}]},
-        });
-
-        match api::post::<Value>(client, &path, &pod).await {
-            Ok(_) => Ok(false),
-            Err(failure) if failure.is_passing() => {
-                Err(failure).context("cannot find the Pod Security level")
-            }
-            Err(failure) => Ok(failure.message.contains("PodSecurity \"restricted")),
-        }
     }
 
     async fn set_level(&self, client: &Client, level: Level, earlier: Option<Level>) -> Result<()> {
