@@ -308,6 +308,29 @@ impl Files {
         removed.into_iter().collect()
     }
 
+    /// Frees the place of a pod's directory at once, because a restore may bring the pod back, and
+    /// deleting many files can take minutes. After a failure, the directory is where it was.
+    pub(crate) fn remove_pod_dir_in_background(&self, uid: &str) {
+        let Ok(name) = self.set_aside(uid) else {
+            return;
+        };
+
+        let pods = self.data_dir.join("pods");
+        drop(super::spawn_blocking(move || {
+            if let Err(error) = remove_from(&pods, name.as_ref()) {
+                tracing::warn!(name, %error, "cannot remove all files of a former pod");
+            }
+        }));
+    }
+
+    /// The new name is no pod's uid, so the next agent removes what is left as an orphan.
+    fn set_aside(&self, uid: &str) -> io::Result<String> {
+        let name = format!("removed-{:016x}", rand::random::<u64>());
+        let pods = Directory::open(&self.data_dir.join("pods"))?;
+        pods.rename(directory::component(uid.as_ref())?, name.as_ref())?;
+        Ok(name)
+    }
+
     /// Deletes the volumes of a pod, but keeps its logs.
     ///
     /// # Errors
@@ -460,6 +483,19 @@ mod tests {
             !files.memory_volume_dir("u1", "secret").exists()
                 && !files.log_dir(&pod("u2")).exists()
         );
+    }
+
+    #[test]
+    fn a_directory_that_is_set_aside_frees_its_place_and_stays_known() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files::new(dir.path().join("data"), dir.path().join("run"));
+        std::fs::create_dir_all(files.volume_dir("u1", "plugin", "v")).unwrap();
+
+        let name = files.set_aside("u1").unwrap();
+
+        assert!(!files.pod_dir("u1").exists());
+        assert_eq!(files.known_pods(), [name]);
+        assert_invalid(files.set_aside("..").map(drop));
     }
 
     #[test]

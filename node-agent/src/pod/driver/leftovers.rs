@@ -100,6 +100,7 @@ pub(super) async fn remove(context: &Context, uid: &str, ended: &CancellationTok
     let files = context.files.clone();
     let name = uid.to_owned();
     if let Err(error) = blocking(move || {
+        files.remove_pod_dir_in_background(&name);
         files
             .remove_unknown(&name)
             .map_err(|error| error.to_string())

@@ -628,8 +628,7 @@ impl Pods {
         self.restored.clear();
     }
 
-    /// Works in the background: there may be many files, and a CSI driver may run in a pod that has
-    /// yet to start.
+    /// Works in the background: a CSI driver may run in a pod that has yet to start.
     fn remove_orphan(&mut self, uid: String) {
         let milestones = Milestones::default();
         let ended = milestones.ended.clone();
@@ -679,7 +678,7 @@ impl Pods {
     }
 }
 
-/// A restored pod has the status of the backup, and a removal of many files can take minutes.
+/// A restored pod has the status of the backup, although its predecessor may take long to leave.
 async fn report_not_ready(context: &Context, pod: Arc<Pod>) {
     let ready = json!({"type": "Ready", "status": "False", "reason": "ContainersNotReady"});
     let status = json!({"conditions": [ready]});

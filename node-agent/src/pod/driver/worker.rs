@@ -486,14 +486,7 @@ impl Worker {
                 }
                 Input::VolumesRemoved
             }),
-            Step::TearDown => input(async move {
-                let files = context.files.clone();
-                let remove = move || files.remove_pod(&pod);
-                if let Err(error) = release_and_remove(&context, &uid, remove).await {
-                    tracing::warn!(pod = uid, %error, "cannot remove all files of the pod");
-                }
-                Input::TornDown
-            }),
+            Step::TearDown => self.tear_down(uid),
             Step::Delete => input(async move {
                 let namespace = pod.namespace().unwrap_or_default();
                 let name = pod.name_any();
@@ -505,6 +498,28 @@ impl Worker {
             }),
         };
         self.in_flight.push(work);
+    }
+
+    fn tear_down(&self, uid: String) -> BoxFuture<'static, Done> {
+        let context = self.context.clone();
+        let files = context.files.clone();
+        let pod = self.machine.pod.clone();
+        // A deletion or an eviction is over only when the disk has the space back.
+        let is_awaited = self.machine.ending != Some(Ending::Gone) || !self.evicted.is_empty();
+
+        let owner = uid.clone();
+        let remove = move || {
+            if !is_awaited {
+                files.remove_pod_dir_in_background(&owner);
+            }
+            files.remove_pod(&pod)
+        };
+        input(async move {
+            if let Err(error) = release_and_remove(&context, &uid, remove).await {
+                tracing::warn!(pod = uid, %error, "cannot remove all files of the pod");
+            }
+            Input::TornDown
+        })
     }
 
     fn create_sandbox(&self) -> BoxFuture<'static, Done> {
