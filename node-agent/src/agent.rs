@@ -638,8 +638,8 @@ fn restore(pod: RecoveredPod) -> (String, Restored) {
             .then(|| pod.sandbox.ips().iter().map(ToString::to_string).collect()),
         is_sandbox_lost: pod.lost,
         containers: containers.collect(),
-        log_attempts: Default::default(),
         images,
+        ..Restored::default()
     };
     (pod.plan.pod_uid, restored)
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod api;
 pub mod context;
+mod expulsion_record;
 mod grpc_probe;
 pub(crate) mod handlers;
 mod handover;

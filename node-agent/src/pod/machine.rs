@@ -26,6 +26,7 @@ use k8s_openapi::jiff::Timestamp;
 pub use self::container::{Activity, ContainerRecord, ImageRef, PostStart, RunState, Stopping};
 pub use self::resize::Resizing;
 pub use self::restore::{Restored, RestoredContainer, RestoredState};
+pub use self::shutdown::Expulsion;
 use super::backoff::Retry;
 use super::restart::RestartPolicy;
 use super::termination::Termination;

@@ -201,7 +201,7 @@ fn own_conditions(machine: &Machine, phase: Phase) -> Vec<OwnCondition> {
     let mut own: Vec<OwnCondition> = lifecycle_conditions(machine, phase).into();
     own.extend(resize_conditions(machine));
 
-    // Only with the terminal phase, as from a kubelet: a restart of the agent may forget the end.
+    // Only with the terminal phase, as from a kubelet: a reboot may forget the end.
     let disruption = machine.reported_end().and(machine.disruption.clone());
     own.extend(disruption.map(|message| OwnCondition {
         type_: "DisruptionTarget",

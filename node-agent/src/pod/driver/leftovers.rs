@@ -8,9 +8,10 @@ use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;
 
 use super::context::Context;
+use super::expulsion_record;
 use crate::io::blocking;
 use crate::io::start_records::StartRecord;
-use crate::pod::machine::{RestoredContainer, RestoredState};
+use crate::pod::machine::{Expulsion, RestoredContainer, RestoredState};
 use crate::spec::{all_containers, containers_of};
 
 /// The id of a container whose start record cannot be read.
@@ -31,6 +32,7 @@ pub(super) struct Traces {
     pub starts: Vec<RestoredContainer>,
     /// The attempt of each container's newest log.
     pub log_attempts: BTreeMap<String, u32>,
+    pub expulsion: Option<Expulsion>,
 }
 
 pub(super) async fn traces(context: &Context, pod: &Arc<Pod>, wants_starts: bool) -> Traces {
@@ -38,8 +40,12 @@ pub(super) async fn traces(context: &Context, pod: &Arc<Pod>, wants_starts: bool
     let pod = pod.clone();
 
     let read = move || {
-        let pod_dir = files.pod_dir(pod.metadata.uid.as_deref().unwrap_or_default());
-        let mut traces = Traces::default();
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let pod_dir = files.pod_dir(uid);
+        let mut traces = Traces {
+            expulsion: expulsion_record::read(&files, uid),
+            ..Traces::default()
+        };
 
         for name in container_names(&pod) {
             if let Some(attempt) = files.newest_attempt(&pod, name) {

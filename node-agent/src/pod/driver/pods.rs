@@ -413,6 +413,7 @@ impl Pods {
         let restored = self.restored.entry(uid.to_owned()).or_default();
         restored.containers.extend(traces.starts);
         restored.log_attempts = traces.log_attempts;
+        restored.expulsion = traces.expulsion;
 
         // A resize arrived, or was still waiting, while no agent ran.
         if is_resized {

@@ -625,6 +625,26 @@ async fn a_pod_that_no_longer_exists_is_stopped_without_deleting_it() {
 }
 
 #[tokio::test]
+async fn the_next_agent_finds_a_preemption_before_a_container_is_stopped() {
+    let fixture = fixture(debian("Always"));
+    let found = async || {
+        let traces = super::leftovers::traces(&fixture.context, &fixture.pod, false);
+        traces.await.expulsion
+    };
+    fixture.fakes.wait_for("status Running running").await;
+    assert_eq!(found().await, None);
+
+    fixture.inbox.send(Message::Preempted).await.unwrap();
+    fixture.fakes.wait_for("stop c").await;
+    assert!(found().await.is_some());
+
+    fixture.exit(143).await;
+    fixture.delete().await;
+    fixture.fakes.wait_for("worker ended").await;
+    assert_eq!(found().await, None);
+}
+
+#[tokio::test]
 async fn an_imported_image_satisfies_always_while_the_registry_is_unreachable() {
     let spec = json!({"containers": [{"name": "c", "image": "debian"}]});
     let imported = fixture_with(

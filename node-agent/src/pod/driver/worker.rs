@@ -26,7 +26,7 @@ use super::image_pull::{ensure_image, image_ref};
 use super::probes::{Instance, Probes, Update};
 use super::start::{self, Start};
 use super::status_sync::{Saved, StatusSync};
-use super::{quarantine, sandbox};
+use super::{expulsion_record, quarantine, sandbox};
 use crate::client::api_backoff::retry;
 use crate::eviction::{Eviction, Stopped};
 use crate::image::Image;
@@ -269,13 +269,25 @@ impl Worker {
             Message::ResizeDeferred(reason) => self.handle(Input::ResizeDeferred(reason), now),
             Message::Evicted { eviction, stopped } => {
                 self.handle(Input::Evicted(eviction), now);
+                self.record_expulsion();
                 self.evicted.retain(|earlier| !earlier.is_closed());
                 self.evicted.push(stopped);
             }
-            Message::Preempted => self.machine.on_preempted(),
+            Message::Preempted => {
+                self.machine.on_preempted();
+                self.record_expulsion();
+            }
             Message::ClockStepped => self.refresh_at = now,
             Message::SandboxLost => self.handle(Input::SandboxLost, now),
             Message::Exited { container, exit } => self.handle_exit(container, exit),
+        }
+    }
+
+    /// Comes before the first signal to a container, whose exit would otherwise look like its own.
+    fn record_expulsion(&self) {
+        if let Some(expulsion) = self.machine.expulsion() {
+            let uid = self.machine.pod.uid().unwrap_or_default();
+            expulsion_record::write(&self.context.files, &uid, &expulsion);
         }
     }
 

@@ -8,7 +8,7 @@
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus};
 use k8s_openapi::jiff::Timestamp;
 
-use super::{Finished, Machine, Phase, RunState, Sandbox};
+use super::{Expulsion, Finished, Machine, Phase, RunState, Sandbox};
 use crate::pod::machine::ImageRef;
 use crate::pod::termination::{self, Termination};
 use crate::spec::{ContainerKind, all_containers};
@@ -24,6 +24,8 @@ pub struct Restored {
     pub log_attempts: std::collections::BTreeMap<String, u32>,
     /// The image in the spec with which each container started, by container id.
     pub images: std::collections::BTreeMap<String, String>,
+    /// Why a previous agent has begun to stop the pod.
+    pub expulsion: Option<Expulsion>,
 }
 
 #[derive(Debug, Clone)]
@@ -51,6 +53,9 @@ impl Machine {
     /// Adopts what a previous agent left. Call before the first [`Machine::next`].
     pub fn restore(&mut self, restored: &Restored, now: Timestamp) {
         self.restore_status(now);
+        if let Some(expulsion) = &restored.expulsion {
+            self.resume_expulsion(expulsion.clone());
+        }
         if let Some(ips) = &restored.sandbox_ips {
             self.ips.clone_from(ips);
             self.sandbox = Sandbox::Ready;

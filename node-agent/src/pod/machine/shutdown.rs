@@ -1,6 +1,7 @@
 //! Decides when a pod is finished, and shuts it down in order.
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
 
 use super::{ContainerRecord, Ending, Finished, Machine, Next, Phase, Sandbox, Step, Volumes};
 use crate::eviction::{Cause, EVICTED, Eviction};
@@ -9,6 +10,15 @@ use crate::pod::backoff::after;
 use crate::pod::preemption::PREEMPTING;
 use crate::pod::termination::DEADLINE_EXCEEDED;
 use crate::spec::{ContainerKind, is_terminal};
+
+/// An eviction or a preemption that is under way. The next release reads its JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Expulsion {
+    reason: Option<String>,
+    message: Option<String>,
+    disruption: Option<String>,
+    grace_s: i64,
+}
 
 impl Machine {
     /// Whether the pod's last process has ended, and none will start.
@@ -98,6 +108,34 @@ impl Machine {
             phase: Phase::Failed,
             reason: Some(reason.to_owned()),
             message: Some(message),
+        });
+    }
+
+    /// What the next agent must know, as long as the pod has processes.
+    pub(crate) fn expulsion(&self) -> Option<Expulsion> {
+        let is_stopping = self.ending == Some(Ending::Evicted) && !self.has_ended();
+        let finished = self.finished.clone().filter(|_| is_stopping)?;
+        Some(Expulsion {
+            reason: finished.reason,
+            message: finished.message,
+            disruption: self.disruption.clone(),
+            grace_s: self.stop_grace_s,
+        })
+    }
+
+    pub(super) fn resume_expulsion(&mut self, expulsion: Expulsion) {
+        // The API has the end already.
+        if self.finished.is_some() {
+            return;
+        }
+
+        self.ending.get_or_insert(Ending::Evicted);
+        self.stop_grace_s = self.stop_grace_s.min(expulsion.grace_s);
+        self.disruption = expulsion.disruption;
+        self.finished = Some(Finished {
+            phase: Phase::Failed,
+            reason: expulsion.reason,
+            message: expulsion.message,
         });
     }
 

@@ -79,3 +79,27 @@ fn an_evicted_pod_fails_and_frees_what_it_used() {
         8: TearDown
     "#]]);
 }
+
+#[test]
+fn a_restarted_agent_completes_an_eviction() {
+    let mut replay = Replay::new(one("Always"));
+    replay.prepared(0).started(1, 0, 0);
+    replay.see(5, evicted(Cause::Pressure));
+    let RunState::Running { container_id, .. } = &replay.machine.containers[0].run else {
+        panic!("the container is still stopping");
+    };
+    let found = Restored {
+        expulsion: replay.machine.expulsion(),
+        ..super::restored::running(&[("c", container_id)])
+    };
+
+    let mut replay = replay.restarted(6, &found);
+    replay.script(expect![[r#"
+        6: "Killing: Stopping container c"
+        6: Stop { container: 0, grace_s: 1 }
+    "#]]);
+    let ended = status::of(&replay.exited(7, 0, 0, 0).machine, None, &[], at(7));
+    assert_eq!(ended.phase.as_deref(), Some("Failed"));
+    assert_eq!(ended.reason.as_deref(), Some("Evicted"));
+    assert!(replay.status(7).contains("DisruptionTarget=True"));
+}
