@@ -23,6 +23,8 @@ use crate::limits::{
 pub(super) struct Backlog<W> {
     /// How long a write should be in flight.
     target: Duration,
+    /// The round trip to the farthest member.
+    distance: Duration,
 
     in_flight: usize,
     small_in_flight: usize,
@@ -73,6 +75,7 @@ impl<W> Backlog<W> {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             target: WRITE_LATENCY_TARGET,
+            distance: Duration::ZERO,
             in_flight: 0,
             small_in_flight: 0,
             advanced: now,
@@ -84,8 +87,9 @@ impl<W> Backlog<W> {
         }
     }
 
-    pub(super) fn set_target(&mut self, target: Duration) {
-        self.target = target;
+    pub(super) fn set_distance(&mut self, round_trip: Duration) {
+        self.distance = round_trip;
+        self.target = WRITE_LATENCY_TARGET + round_trip;
     }
 
     /// How long a write may wait, and the time within which it must be expected to commit.
@@ -155,8 +159,14 @@ impl<W> Backlog<W> {
 
     /// A write of any size may use the last byte of room, so that none is too large to pass.
     fn has_room(&self, now: Instant) -> bool {
-        let is_open = self.in_flight < self.capacity.window(now);
+        let is_open = self.in_flight < self.capacity.window(now) || self.is_about_to_commit(now);
         self.in_flight == 0 || (is_open && !self.is_stalled(now))
+    }
+
+    /// A follower's write takes two more round trips after it has crossed the slow link. If that
+    /// write fills the window alone, the link would stand idle meanwhile.
+    fn is_about_to_commit(&self, now: Instant) -> bool {
+        self.misses(now, self.in_flight) && !self.misses(now + 2 * self.distance, self.in_flight)
     }
 
     /// A write that followed the others now would end with an unknown outcome.
@@ -189,7 +199,8 @@ impl<W> Backlog<W> {
         }
     }
 
-    fn admit_waiting(&mut self, now: Instant) -> Vec<(W, Flight)> {
+    /// Returns the waiting writes for which time has made room.
+    pub(super) fn admit_waiting(&mut self, now: Instant) -> Vec<(W, Flight)> {
         let mut admitted = Vec::new();
         while self.has_room(now)
             && let Some((_, first)) = self.waiting.pop_first()

@@ -60,7 +60,6 @@ impl Intake {
     async fn offer(&self, bytes: usize) -> Result<Permit, StoreError> {
         // Not the present round trip, which grows with the very queues that this bounds.
         let distance = self.replica.links.farthest_without_queues();
-        let target = WRITE_LATENCY_TARGET + distance.min(WRITE_DISTANCE_MAX);
 
         let mut turn = None;
         let waiter = || {
@@ -69,12 +68,15 @@ impl Intake {
             sender
         };
 
-        let (verdict, patience) = {
+        let now = Instant::now();
+        let (earlier, verdict, patience) = {
             let mut backlog = self.backlog.lock();
-            backlog.set_target(target);
-            let verdict = backlog.offer(bytes + ENTRY_OVERHEAD_BYTES, Instant::now(), waiter);
-            (verdict, backlog.patience())
+            backlog.set_distance(distance.min(WRITE_DISTANCE_MAX));
+            let earlier = backlog.admit_waiting(now);
+            let verdict = backlog.offer(bytes + ENTRY_OVERHEAD_BYTES, now, waiter);
+            (earlier, verdict, backlog.patience())
         };
+        wake(&self.backlog, earlier);
 
         let permit = match verdict {
             Verdict::Admitted(flight) => Some(Permit::new(&self.backlog, flight)),
@@ -137,10 +139,13 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let now = Instant::now();
         let admitted = self.backlog.lock().end(&self.flight, self.end, now);
+        wake(&self.backlog, admitted);
+    }
+}
 
-        // After the lock, because the permit of a write that has just given up is dropped here.
-        for (turn, flight) in admitted {
-            drop(turn.send(Self::new(&self.backlog, flight)));
-        }
+/// Call it without the lock, because the permit of a write that has just given up is dropped here.
+fn wake(backlog: &Shared, admitted: Vec<(oneshot::Sender<Permit>, Flight)>) {
+    for (turn, flight) in admitted {
+        drop(turn.send(Permit::new(backlog, flight)));
     }
 }

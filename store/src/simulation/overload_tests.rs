@@ -37,9 +37,9 @@ fn roomy() -> Plan {
 }
 
 /// What the trial complains of. It may take longer than a story.
-fn complaint(overload: Overload) -> Option<String> {
+fn complaint(plan: Plan, overload: Overload) -> Option<String> {
     let story = async move {
-        let cluster = Cluster::start(roomy());
+        let cluster = Cluster::start(plan);
         operator::await_founders(&cluster).await;
         sleep(MOMENT).await;
         if let Err(complaint) = overload.check(&cluster).await {
@@ -58,7 +58,7 @@ fn assert_survived(narrow: Narrow, value_bytes: usize) {
         bytes_per_second: SLOWEST_BYTES_PER_SECOND,
         value_bytes,
     };
-    if let Some(complaint) = complaint(overload) {
+    if let Some(complaint) = complaint(roomy(), overload) {
         panic!("{complaint}");
     }
 }
@@ -77,6 +77,21 @@ fn values_that_outlast_a_request_are_committed_over_a_slow_link() {
 }
 
 #[test]
+fn a_slow_link_does_not_stand_idle_while_a_distant_leader_commits() {
+    let far_apart = Plan {
+        latency: Duration::from_millis(200),
+        ..roomy()
+    };
+    let overload = Overload {
+        narrow: Narrow::FromFollower,
+        bytes_per_second: 2 * SLOWEST_BYTES_PER_SECOND,
+        value_bytes: MEGABYTE,
+    };
+
+    assert_eq!(complaint(far_apart, overload), None);
+}
+
+#[test]
 fn small_values_are_committed_over_a_slow_link() {
     assert_survived(Narrow::FromLeaderForAll, 4_000);
 }
@@ -89,7 +104,9 @@ fn the_trial_finds_a_store_that_admits_every_write() {
         value_bytes: 100_000,
     };
 
-    let complaint = planted::with(Some(Bug::EveryWriteAdmitted), || complaint(overload));
+    let complaint = planted::with(Some(Bug::EveryWriteAdmitted), || {
+        complaint(roomy(), overload)
+    });
     assert!(complaint.is_some());
 }
 
