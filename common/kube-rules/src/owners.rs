@@ -91,7 +91,7 @@ pub enum Name {
 pub struct Use {
     pub name: Name,
     pub namespace: String,
-    /// Readers find the same owner without the table, so the entry is not written to the Node.
+    /// Readers find the same owner without the table, so the entry is the last to be written down.
     pub is_evident: bool,
 }
 
@@ -234,6 +234,17 @@ impl Owners {
         }
     }
 
+    /// Learns what has become of hosts while this node was away. Call it after
+    /// [`set_hosts`](Self::set_hosts), so that the other node takes nothing from a stored Ingress.
+    pub fn adopt_hosts(&mut self, other: &Self) {
+        for (name, entry) in &other.names {
+            if matches!(name, Name::Host(_)) && self.names.get(name).is_none_or(Entry::is_idle) {
+                self.names
+                    .insert(name.clone(), Entry::new(entry.owner.clone(), 0));
+            }
+        }
+    }
+
     /// A minute has passed.
     pub fn age(&mut self) {
         let survives = |entry: &mut Entry| {
@@ -251,10 +262,14 @@ impl Owners {
         self.names.retain(|_, entry| !entry.is_idle());
     }
 
-    /// Frees the ports that the proxy has had, but no longer `wants`.
-    pub fn retire_proxy(&mut self, wants: impl Fn(&Port) -> bool) {
-        self.ports
-            .retain(|port, entry| entry.owner != Owner::Proxy || wants(port));
+    pub fn proxy_ports(&self) -> impl Iterator<Item = Port> {
+        let all = self.ports.iter();
+        all.filter_map(|(port, entry)| (entry.owner == Owner::Proxy).then_some(*port))
+    }
+
+    /// Frees a port without a grace period.
+    pub fn forget(&mut self, port: Port) {
+        self.ports.remove(&port);
     }
 
     /// The ports that namespaces have.

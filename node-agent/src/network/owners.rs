@@ -9,14 +9,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
+use kontiki_rules::keywords::{ConditionStatus, Keyword as _, NodeConditionType};
 use kontiki_rules::owners::{OWNERS_ANNOTATION, Owners, Port};
-use kube::api::{Patch, PatchParams};
+use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio::time::{Instant, sleep};
 
 use crate::client::api_backoff::retry;
+use crate::limits::OWNER_TABLES_ASKED;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -35,10 +37,9 @@ pub(crate) struct NodeOwners {
 impl NodeOwners {
     /// Continues the table of an earlier agent.
     pub(crate) fn new(node: &Node, observes_machine: bool) -> Self {
-        let annotation = |key: &str| node.annotations().get(key).map(String::as_str);
         let owners = Self {
-            table: watch::Sender::new(Owners::of(annotation)),
-            stored: watch::Sender::new(annotation(OWNERS_ANNOTATION).map(str::to_owned)),
+            table: watch::Sender::new(table_of(node)),
+            stored: watch::Sender::new(node.annotations().get(OWNERS_ANNOTATION).cloned()),
             observes_machine,
         };
         owners.observe(None);
@@ -81,25 +82,41 @@ impl NodeOwners {
 
     /// `proxy` are the addresses that the Ingress proxy is set to use. Never returns.
     pub(crate) async fn keep(&self, client: Client, node_name: &str, proxy: &[SocketAddr]) {
-        tokio::join!(self.age(proxy), self.publish(client, node_name));
+        tokio::join!(
+            self.retire_proxy(proxy),
+            self.age(),
+            self.publish(client, node_name)
+        );
     }
 
-    async fn age(&self, proxy: &[SocketAddr]) {
+    /// Frees the ports that the proxy has had but is no longer set to use.
+    async fn retire_proxy(&self, proxy: &[SocketAddr]) {
         let is_wanted = |port: &Port| {
             let mut numbers = proxy.iter().map(SocketAddr::port);
             numbers.any(|number| number == port.number || number == 0)
         };
+        let mut retired: Vec<Port> = self.read(|owners| owners.proxy_ports().collect());
+        retired.retain(|port| !is_wanted(port));
 
-        // By the first tick, the proxy of an earlier agent has closed its sockets.
-        let mut minutes = interval_at(Instant::now() + MINUTE, MINUTE);
-        minutes.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Until it is replaced, an earlier agent's proxy listens, and would pass for a program.
+        let deadline = Instant::now() + MINUTE;
+        while !retired.is_empty() {
+            let listening = listeners::of_this_machine().unwrap_or_default();
+            let is_closed = |port: &mut Port| {
+                Instant::now() >= deadline || listening.iter().all(|it| it.number != port.number)
+            };
+            for port in retired.extract_if(.., is_closed) {
+                self.edit(|owners| owners.forget(port));
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    async fn age(&self) {
         loop {
-            minutes.tick().await;
+            sleep(MINUTE).await;
             self.observe(None);
-            self.edit(|owners| {
-                owners.age();
-                owners.retire_proxy(is_wanted);
-            });
+            self.edit(Owners::age);
         }
     }
 
@@ -142,6 +159,27 @@ impl NodeOwners {
             Err(error) => tracing::warn!(%error, "cannot list the machine's listening sockets"),
         }
     }
+}
+
+/// The tables of some ready nodes, for an agent that has missed what they have seen.
+pub(crate) async fn of_other_nodes(client: &Client, node_name: &str) -> Vec<Owners> {
+    let nodes = Api::<Node>::all(client.clone());
+    let parameters = ListParams::default().limit(OWNER_TABLES_ASKED);
+    let listed = retry("read the other nodes' owners", || nodes.list(&parameters)).await;
+
+    let is_ready = |node: &&Node| {
+        let conditions = node.status.iter().flat_map(|status| &status.conditions);
+        conditions.flatten().any(|condition| {
+            NodeConditionType::Ready.is(&condition.type_)
+                && ConditionStatus::True.is(&condition.status)
+        })
+    };
+    let others = listed.iter().filter(|node| node.name_any() != node_name);
+    others.filter(is_ready).map(table_of).collect()
+}
+
+fn table_of(node: &Node) -> Owners {
+    Owners::of(|key| node.annotations().get(key).map(String::as_str))
 }
 
 #[cfg(test)]

@@ -22,6 +22,9 @@ pub const HELD_PORTS_MAX: usize = 1000;
 pub const OWNER_GRACE_MINUTES: u32 = 10;
 /// Bytes of the table of owners in a Node. Further entries are known only to the running agent.
 pub const PUBLISHED_OWNERS_MAX: usize = 32 << 10;
+/// Hosts that Ingresses name now fill the table only up to this size, since every Node repeats them.
+/// A further one is written when its Ingress has gone, and until then admission does not guard it.
+pub const PUBLISHED_HOSTS_MAX: usize = 8 << 10;
 
 /// `tls` entries of an Ingress. Every node polls the Secret of each. Further ones are ignored.
 pub const INGRESS_CERTIFICATES_MAX: usize = 1000;

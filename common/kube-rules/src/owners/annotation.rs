@@ -2,14 +2,14 @@
 //!
 //! It does not say what is in use. So an agent that starts gives each entry a whole grace period.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::{Entry, Name, Owner, Owners, Port};
 use crate::ingress::{SOCKETS_ANNOTATION, sockets};
 use crate::network::Protocol;
-use crate::network::limits::PUBLISHED_OWNERS_MAX;
+use crate::network::limits::{PUBLISHED_HOSTS_MAX, PUBLISHED_OWNERS_MAX};
 
 /// Annotation of a Node: its [`Owners`]. An administrator removes it to end the grace periods.
 pub const OWNERS_ANNOTATION: &str = "kontiki/owners";
@@ -52,35 +52,33 @@ impl Owners {
 
     /// The value of the [`OWNERS_ANNOTATION`].
     pub fn annotation(&self) -> String {
-        let ports = self.ports.iter();
-        let ports = ports.map(|(port, entry)| (&entry.owner, port.to_string()));
-        let names = self.names.iter().filter(|(_, entry)| !entry.is_evident);
-        let names = names.map(|(name, entry)| (&entry.owner, name.to_string()));
+        let ports = self.ports.iter().map(|(it, entry)| (entry, it.to_string()));
+        let names = self.names.iter().map(|(it, entry)| (entry, it.to_string()));
 
         // The owners take turns, so that one with many entries displaces only its own.
-        let mut counts = BTreeMap::<&Owner, usize>::new();
+        let mut counts = BTreeMap::<(bool, &Owner), usize>::new();
         let mut items: Vec<_> = ports
             .chain(names)
-            .map(|(owner, item)| {
-                let count = counts.entry(owner).or_default();
+            .map(|(entry, item)| {
+                let count = counts.entry((entry.is_evident, &entry.owner)).or_default();
                 *count += 1;
-                (*count, owner, item)
+                (entry.is_evident, *count, &entry.owner, item)
             })
             .collect();
         items.sort_unstable();
 
-        let mut stored = BTreeMap::<String, Vec<String>>::new();
+        let mut stored = BTreeMap::<String, BTreeSet<String>>::new();
         let mut size = "{}".len();
-        for (_, owner, item) in items {
+        for (is_evident, _, owner, item) in items {
             let key = owner_key(owner);
             if !stored.contains_key(&key) {
                 size += key.len() + r#""":[],"#.len();
             }
             size += item.len() + r#""","#.len();
-            if size > PUBLISHED_OWNERS_MAX {
+            if size > PUBLISHED_OWNERS_MAX || (is_evident && size > PUBLISHED_HOSTS_MAX) {
                 break;
             }
-            stored.entry(key).or_default().push(item);
+            stored.entry(key).or_default().insert(item);
         }
         serde_json::json!(stored).to_string()
     }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::ingress::SOCKETS_ANNOTATION;
-use crate::network::limits::PUBLISHED_OWNERS_MAX;
+use crate::network::limits::{PUBLISHED_HOSTS_MAX, PUBLISHED_OWNERS_MAX};
 
 fn tcp(address: &str, number: u16) -> Port {
     Port {
@@ -16,6 +16,14 @@ fn services(namespace: &str) -> Owner {
 
 fn pods(namespace: &str) -> Owner {
     Owner::Pods(namespace.to_owned())
+}
+
+fn host(name: &str, namespace: &str, is_evident: bool) -> Use {
+    Use {
+        name: Name::Host(name.to_owned()),
+        namespace: namespace.to_owned(),
+        is_evident,
+    }
 }
 
 fn restarted(owners: &Owners) -> Owners {
@@ -80,11 +88,10 @@ fn the_proxy_keeps_its_ports_until_it_is_retired_or_an_administrator_acts() {
     let port = tcp("192.0.2.1", 80);
     let mut owners = Owners::of(|key| (key == SOCKETS_ANNOTATION).then_some("192.0.2.1:80"));
     wait(&mut owners, 3 * OWNER_GRACE_MINUTES);
-    owners.retire_proxy(|port| port.number == 80);
     assert_eq!(owners.rival(port, &pods("shop")), Some(&Owner::Proxy));
 
     let mut retired = owners.clone();
-    retired.retire_proxy(|_| false);
+    owners.proxy_ports().for_each(|port| retired.forget(port));
     owners.forget_idle();
     assert!(retired.is_free(port) && owners.is_free(port));
 }
@@ -106,24 +113,52 @@ fn a_socket_of_the_machine_displaces_no_owner() {
 }
 
 #[test]
-fn a_host_is_written_down_only_while_ingresses_do_not_show_its_owner() {
-    let used = |namespace: &str, is_evident| Use {
-        name: Name::Host("shop.org".to_owned()),
-        namespace: namespace.to_owned(),
-        is_evident,
-    };
+fn a_host_stays_with_its_owner_through_a_gap() {
     let mut owners = Owners::default();
     let kept = r#"{"namespace/shop":["shop.org"]}"#;
 
-    owners.set_hosts(&[used("shop", true)]);
-    assert_eq!(owners.annotation(), "{}");
-
-    owners.set_hosts(&[used("other", true)]);
+    // Admission must know the owner before the Ingress is deleted.
+    owners.set_hosts(&[host("shop.org", "shop", true)]);
     assert_eq!(owners.annotation(), kept);
 
-    owners.set_hosts(&[used("other", true), used("shop", false)]);
+    owners.set_hosts(&[host("shop.org", "other", true)]);
+    assert_eq!(owners.annotation(), kept);
+
+    owners.set_hosts(&[
+        host("shop.org", "other", true),
+        host("shop.org", "shop", false),
+    ]);
     wait(&mut owners, 3 * OWNER_GRACE_MINUTES);
     assert_eq!(owners.annotation(), kept);
+}
+
+#[test]
+fn a_new_node_adopts_only_the_hosts_that_no_ingress_names() {
+    let mut old = Owners::default();
+    old.set_hosts(&[
+        host("gone.org", "shop", true),
+        host("named.org", "shop", true),
+    ]);
+    let mut new = Owners::default();
+    new.set_hosts(&[host("named.org", "other", true)]);
+
+    new.adopt_hosts(&restarted(&old));
+
+    assert_eq!(
+        new.annotation(),
+        r#"{"namespace/other":["named.org"],"namespace/shop":["gone.org"]}"#
+    );
+}
+
+#[test]
+fn hosts_in_use_do_not_crowd_out_an_idle_one() {
+    let mut owners = Owners::default();
+    owners.set_hosts(&[host("zzz.org", "shop", true)]);
+    let many = (0..5000).map(|number| host(&format!("{number}.org"), "shop", true));
+    owners.set_hosts(&many.collect::<Vec<_>>());
+
+    assert!(owners.annotation().len() <= PUBLISHED_HOSTS_MAX);
+    assert!(owners.annotation().contains("zzz.org"));
 }
 
 #[test]

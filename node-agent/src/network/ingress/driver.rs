@@ -39,7 +39,7 @@ use crate::client::watch::{Events, Kind, watch_all};
 use crate::config::AgentConfig;
 use crate::limits::SERVICE_EVENTS_AT_ONCE;
 use crate::network::desired::{Desired, Group, Name};
-use crate::network::owners::NodeOwners;
+use crate::network::owners::{NodeOwners, of_other_nodes};
 use crate::network::problems::{Problem, Problems};
 use crate::network::services::driver::Services;
 use crate::supervision::{Panic, build_without_culprits, essential};
@@ -110,11 +110,13 @@ pub(crate) async fn serve(
         sockets.keep_open(served.subscribe(), starting).await;
     };
 
+    let others = of_other_nodes(&client, &config.node_name).await;
     let following = follow(
         client.clone(),
         &served,
         outputs,
         certified.subscribe(),
+        others,
         problems(),
     );
     tokio::join!(
@@ -166,6 +168,7 @@ async fn follow(
         has_ingresses,
     }: Outputs<'_>,
     mut certified: watch::Receiver<Vec<Use>>,
+    mut other_tables: Vec<Owners>,
     mut problems: Problems,
 ) {
     let (ingresses, ingress_changes) =
@@ -203,7 +206,13 @@ async fn follow(
 
         let all = own.iter().map(|ingress| &**ingress);
         let uses = ownership::uses(all, shared_hosts(classes()), &certified.borrow());
-        table.edit(|owners| owners.set_hosts(&uses));
+        table.edit(|owners| {
+            owners.set_hosts(&uses);
+            for other in std::mem::take(&mut other_tables) {
+                owners.adopt_hosts(&other);
+                owners.set_hosts(&uses);
+            }
+        });
         placeholders = table.read(Owners::placeholders);
 
         let build = |ingresses: &[Arc<Ingress>]| {

@@ -28,8 +28,8 @@ pub(crate) fn uses<'a, 'b>(
             uses.push(Use {
                 name: Name::Host(host.to_owned()),
                 namespace: namespace.clone(),
-                // The proxy serves all stored rules without a host. So only admission guards them,
-                // and it must know their owner before they are deleted.
+                // The proxy serves all stored rules without a host. Only admission guards them,
+                // so their owner must never be crowded out of the Node.
                 is_evident: host != CATCH_ALL && owners.may_serve(&namespace, host),
             });
         }
@@ -108,7 +108,10 @@ mod tests {
             owners.annotation()
         };
 
-        assert_eq!(table(""), r#"{"namespace/shop":["_","shop.org"]}"#);
-        assert_eq!(table("_"), "{}");
+        assert_eq!(
+            table(""),
+            r#"{"namespace/other":["named.org"],"namespace/shop":["_","shop.org"]}"#
+        );
+        assert_eq!(table("_"), r#"{"namespace/other":["named.org"]}"#);
     }
 }
