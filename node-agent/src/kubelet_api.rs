@@ -60,10 +60,6 @@ use crate::pod::driver::pod_table::PodTable;
 use crate::runtime::lease;
 use crate::spec::all_containers;
 
-/// Responses have this header while the node has its Lease, even those that refuse access. It tells
-/// the data planes of other nodes that the servers are at work.
-pub(crate) const LEASE_HEADER: &str = "kontiki-lease";
-
 pub(crate) struct KubeletApi {
     listener: TcpListener,
     access: watch::Receiver<ClusterAccess>,
@@ -147,7 +143,7 @@ impl KubeletApi {
         })
     }
 
-    /// Names the file of the node's Lease, for [`LEASE_HEADER`].
+    /// Names the file of the node's Lease, for [`lease::HEADER`].
     pub(crate) fn with_lease(self, lease: PathBuf) -> Self {
         Self { lease, ..self }
     }
@@ -261,7 +257,7 @@ async fn serve_one(
 async fn state_lease(State(clients): State<Arc<Clients>>, mut response: Response) -> Response {
     if lease::read(&clients.lease).until > lease::now() {
         let held = HeaderValue::from_static("held");
-        response.headers_mut().insert(LEASE_HEADER, held);
+        response.headers_mut().insert(lease::HEADER, held);
     }
     response
 }

@@ -16,6 +16,10 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, Timespec};
 
+/// The agent's responses have this header while the node has its Lease, even those that refuse
+/// access. It tells the data planes of other nodes that the servers are at work.
+pub(crate) const HEADER: &str = "kontiki-lease";
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lease {
     /// When the period began, in milliseconds.

@@ -19,8 +19,8 @@ use kontiki_http_client::{Client, Connector, Pooling};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::kubelet_api::LEASE_HEADER;
 use crate::limits::DATA_PLANE_PROBE_TIMEOUT;
+use crate::runtime::lease;
 
 /// Whether a server is ready, and another node can serve this one's clients.
 pub(super) async fn can_others_serve(
@@ -53,7 +53,7 @@ async fn may_have_agent(agent: SocketAddr) -> bool {
 
 async fn has_lease(agent: SocketAddr) -> bool {
     let head = head_of(agent, "/healthz").await;
-    head.is_some_and(|head| head.headers.contains_key(LEASE_HEADER))
+    head.is_some_and(|head| head.headers.contains_key(lease::HEADER))
 }
 
 async fn is_ready(server: SocketAddr) -> bool {
