@@ -213,9 +213,10 @@ fn an_ingress_takes_no_host_from_another_namespace() {
     }
 }
 
-/// A node at 192.0.2.1 whose table has ports, an address and hosts of the namespace `shop`.
-fn remembering(ready: &str) -> Cluster {
+/// A node at 192.0.2.1 whose table has ports, an address and hosts of the namespace `owner`.
+fn remembering(owner: &str, ready: &str) -> Cluster {
     let table = r#"{"namespace/shop": ["192.0.2.1:8080/TCP", "192.0.2.50", "shop.org", "_"], "pods/shop": ["0.0.0.0:30081/TCP"]}"#;
+    let table = table.replace("/shop", &format!("/{owner}"));
     let status = format!(
         "{{addresses: [{{address: 192.0.2.1}}], conditions: [{{type: Ready, status: '{ready}'}}]}}"
     );
@@ -276,11 +277,10 @@ fn what_a_node_remembers_goes_only_to_its_owner() {
             "",
         ),
     ] {
-        for (namespace, expected) in [("team", expected), ("shop", "")] {
-            let object =
-                format!("{{metadata: {{name: o, namespace: {namespace}}}, spec: {{{spec}}}}}");
+        let object = format!("{{metadata: {{name: o, namespace: team}}, spec: {{{spec}}}}}");
+        for (owner, expected) in [("shop", expected), ("team", "")] {
             assert_outcome(
-                &admitted(&Ownership, &remembering("True"), resource, &object),
+                &admitted(&Ownership, &remembering(owner, "True"), resource, &object),
                 expected,
             );
         }
@@ -291,7 +291,12 @@ fn what_a_node_remembers_goes_only_to_its_owner() {
 fn a_dead_node_keeps_no_host_from_anybody() {
     let ingress = "{metadata: {name: i, namespace: team}, spec: {ingressClassName: own, rules: [{host: shop.org}]}}";
     assert_outcome(
-        &admitted(&Ownership, &remembering("Unknown"), "ingresses", ingress),
+        &admitted(
+            &Ownership,
+            &remembering("shop", "Unknown"),
+            "ingresses",
+            ingress,
+        ),
         "",
     );
 }
@@ -307,7 +312,7 @@ fn a_node_port_is_refused_if_another_namespace_has_it_on_a_machine() {
         (balancer("team", 31_000), ""),
     ] {
         let rival = rival.replace("spec: {", "spec: {type: LoadBalancer, ");
-        let cluster = remembering("True").and("services", &rival);
+        let cluster = remembering("shop", "True").and("services", &rival);
         assert_outcome(
             &admitted(&Ownership, &cluster, "services", wanted),
             expected,
