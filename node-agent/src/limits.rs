@@ -399,8 +399,6 @@ pub const INGRESS_SECRET_REFRESH: Duration = Duration::from_secs(60);
 pub const INGRESS_SECRET_RETRY: Duration = Duration::from_secs(10);
 /// Secrets that are fetched at once.
 pub const INGRESS_SECRETS_AT_ONCE: usize = 8;
-/// Nodes whose tables of owners a starting agent reads. Each ready one knows all hosts.
-pub const OWNER_TABLES_ASKED: u32 = 20;
 /// Delay before the proxy tries again to listen on a port that another program has.
 pub const INGRESS_LISTEN_RETRY: Duration = Duration::from_secs(10);
 /// Ingresses that get an Event when the proxy cannot listen. The others have none, so that the

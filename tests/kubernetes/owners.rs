@@ -100,7 +100,8 @@ fn a_port_or_a_host_passes_to_another_tenant_only_when_an_administrator_releases
     node.0.kubectl("-n other delete service waits-80");
     for holder in Holder::ALL {
         let release_and_ask = || {
-            node.0.kubectl("annotate nodes --all kontiki/owners-");
+            node.0
+                .kubectl("annotate nodes --all --overwrite kontiki/owners=release");
             node.answer(holder)
         };
         await_eq(release_and_ask, "other\n");

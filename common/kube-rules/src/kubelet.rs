@@ -13,9 +13,14 @@ pub fn is_kubelet_runtime(version: &str) -> bool {
 }
 
 pub fn is_kubelet(node: &Node) -> bool {
+    is_kubelet_runtime(runtime(node))
+}
+
+/// The `containerRuntimeVersion`, which is empty until the node has reported.
+pub fn runtime(node: &Node) -> &str {
     let info = node
         .status
         .as_ref()
         .and_then(|status| status.node_info.as_ref());
-    info.is_some_and(|info| is_kubelet_runtime(&info.container_runtime_version))
+    info.map_or("", |info| &info.container_runtime_version)
 }

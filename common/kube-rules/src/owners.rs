@@ -20,7 +20,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use crate::network::Protocol;
 use crate::network::limits::OWNER_GRACE_MINUTES;
 
-pub use annotation::OWNERS_ANNOTATION;
+pub use annotation::{OWNERS_ANNOTATION, RELEASE, keeps_no_table};
 
 /// A port of a machine. An unspecified address stands for all of its addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,7 +73,7 @@ impl fmt::Display for Owner {
 pub fn how_to_release() -> String {
     format!(
         "what is no longer in use stays reserved for {OWNER_GRACE_MINUTES} minutes (for the Ingress proxy: for good), \
-         unless an administrator runs `kubectl annotate nodes --all {OWNERS_ANNOTATION}-`"
+         unless an administrator runs `kubectl annotate nodes --all --overwrite {OWNERS_ANNOTATION}={RELEASE}`"
     )
 }
 
@@ -85,6 +85,9 @@ pub enum Name {
     /// As [`claimed_hosts`](crate::ingress::claimed_hosts) returns it.
     Host(String),
 }
+
+/// The namespace that has each host.
+pub type Hosts = BTreeMap<String, String>;
 
 /// A namespace uses a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -235,14 +238,24 @@ impl Owners {
     }
 
     /// Learns what has become of hosts while this node was away. Call it after
-    /// [`set_hosts`](Self::set_hosts), so that the other node takes nothing from a stored Ingress.
-    pub fn adopt_hosts(&mut self, other: &Self) {
-        for (name, entry) in &other.names {
-            if matches!(name, Name::Host(_)) && self.names.get(name).is_none_or(Entry::is_idle) {
-                self.names
-                    .insert(name.clone(), Entry::new(entry.owner.clone(), 0));
+    /// [`set_hosts`](Self::set_hosts), so that other nodes take nothing from a stored Ingress.
+    pub fn adopt_hosts(&mut self, hosts: &Hosts) {
+        for (host, namespace) in hosts {
+            let name = Name::Host(host.clone());
+            if self.names.get(&name).is_none_or(Entry::is_idle) {
+                let owner = Owner::Namespace(namespace.clone());
+                self.names.insert(name, Entry::new(owner, 0));
             }
         }
+    }
+
+    /// All hosts, whether they are in use or not.
+    pub fn hosts(&self) -> Hosts {
+        let host = |(name, entry): (&Name, &Entry)| match name {
+            Name::Host(host) => Some((host.clone(), entry.owner.namespace()?.to_owned())),
+            Name::Address(_) => None,
+        };
+        self.names.iter().filter_map(host).collect()
     }
 
     /// A minute has passed.
@@ -287,14 +300,28 @@ impl Owners {
     /// For each namespace, an Ingress that names its hosts and has no path. It is older than any
     /// real one, so beside those, it keeps the hosts from others.
     pub fn placeholders(&self) -> Vec<Ingress> {
+        self.placeholders_beside(&Hosts::new())
+    }
+
+    /// The [`placeholders`](Self::placeholders), also for the hosts that only other nodes know.
+    ///
+    /// These do not enter the table: nodes that learnt them from each other would never forget them.
+    pub fn placeholders_beside(&self, elsewhere: &Hosts) -> Vec<Ingress> {
+        let own = self.names().filter_map(|(name, namespace)| match name {
+            Name::Host(host) => Some((host, namespace)),
+            Name::Address(_) => None,
+        });
+        let unknown = elsewhere
+            .iter()
+            .filter(|(host, _)| !self.names.contains_key(&Name::Host((*host).clone())))
+            .map(|(host, namespace)| (host, namespace.as_str()));
+
         let mut rules = BTreeMap::<&str, Vec<IngressRule>>::new();
-        for (name, namespace) in self.names() {
-            if let Name::Host(host) = name {
-                rules.entry(namespace).or_default().push(IngressRule {
-                    host: Some(host.clone()),
-                    http: None,
-                });
-            }
+        for (host, namespace) in own.chain(unknown) {
+            rules.entry(namespace).or_default().push(IngressRule {
+                host: Some(host.clone()),
+                http: None,
+            });
         }
 
         let placeholder = |(namespace, rules): (&str, _)| Ingress {

@@ -258,7 +258,9 @@ fn local_nodes<'a>(cluster: &'a Cluster, service: &'a Service) -> Option<BTreeSe
 }
 
 fn owners(node: &Node) -> Owners {
-    Owners::of(|key| node.annotation(key))
+    Owners::of(kontiki_rules::kubelet::runtime(node), |key| {
+        node.annotation(key)
+    })
 }
 
 /// The nodes that take part.

@@ -134,6 +134,10 @@ impl Network<'_> {
             complete.cancel();
         };
 
+        let observers = routes::driver::Observers {
+            desired: &desired,
+            owners: &owners,
+        };
         // A CNI plugin routes between nodes itself.
         let routed_ranges = self.ranges.filter(|_| config.network != Mode::Cni);
         let routes = routed_ranges.map(|ranges| {
@@ -145,12 +149,12 @@ impl Network<'_> {
                 ranges,
                 outcome,
                 damage,
-                &desired,
+                observers,
             )
         });
         let peers = routed_ranges
             .is_none()
-            .then(|| routes::driver::follow_peers(client(), config, self.ranges, &desired));
+            .then(|| routes::driver::follow_peers(client(), config, self.ranges, observers));
 
         tokio::join!(
             Box::pin(runtime.keep_spare()),

@@ -49,6 +49,7 @@ pub(crate) struct Peers {
     /// The ranges of all their pods, and of this node's.
     pub ranges: Vec<String>,
     pub own_ranges: Vec<String>,
+    pub own_address: Option<IpAddr>,
 }
 
 /// Something that the data plane serves. The next release finds inherited sockets by this JSON, so

@@ -4,21 +4,22 @@
 #![allow(clippy::disallowed_methods)]
 
 mod listeners;
+mod others;
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
-use kontiki_rules::keywords::{ConditionStatus, Keyword as _, NodeConditionType};
-use kontiki_rules::owners::{OWNERS_ANNOTATION, Owners, Port};
-use kube::api::{ListParams, Patch, PatchParams};
+use kontiki_rules::kubelet::runtime;
+use kontiki_rules::owners::{Hosts, OWNERS_ANNOTATION, Owners, Port, RELEASE};
+use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::others::OtherTables;
 use crate::client::api_backoff::retry;
-use crate::limits::OWNER_TABLES_ASKED;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -30,6 +31,8 @@ pub(crate) struct NodeOwners {
     table: watch::Sender<Owners>,
     /// The Node's annotation, as last seen.
     stored: watch::Sender<Option<String>>,
+    /// What the other ready nodes have in their tables. `None` until all are listed.
+    elsewhere: watch::Sender<Option<Hosts>>,
     /// Not in a development cluster, whose agents would take each other for strangers.
     observes_machine: bool,
 }
@@ -37,9 +40,11 @@ pub(crate) struct NodeOwners {
 impl NodeOwners {
     /// Continues the table of an earlier agent.
     pub(crate) fn new(node: &Node, observes_machine: bool) -> Self {
+        let annotation = |key: &str| node.annotations().get(key).map(String::as_str);
         let owners = Self {
-            table: watch::Sender::new(table_of(node)),
-            stored: watch::Sender::new(node.annotations().get(OWNERS_ANNOTATION).cloned()),
+            table: watch::Sender::new(Owners::of(runtime(node), annotation)),
+            stored: watch::Sender::new(annotation(OWNERS_ANNOTATION).map(str::to_owned)),
+            elsewhere: watch::Sender::default(),
             observes_machine,
         };
         owners.observe(None);
@@ -59,6 +64,17 @@ impl NodeOwners {
         self.table.subscribe()
     }
 
+    /// The hosts in the tables of other nodes. They may know what this one has missed or lost.
+    pub(crate) fn elsewhere(&self) -> watch::Receiver<Option<Hosts>> {
+        self.elsewhere.subscribe()
+    }
+
+    pub(crate) fn set_elsewhere(&self, hosts: Hosts) {
+        if self.elsewhere.borrow().as_ref() != Some(&hosts) {
+            self.elsewhere.send_replace(Some(hosts));
+        }
+    }
+
     /// The kernel has refused a port. Finds the program that has it, unless the owner is known.
     pub(crate) fn note_refusal(&self, port: Port) {
         if self.read(|owners| owners.is_free(port)) {
@@ -73,7 +89,7 @@ impl NodeOwners {
         }
 
         self.stored.send_replace(new.cloned());
-        if new.is_none() {
+        if new.is_some_and(|value| value == RELEASE) {
             tracing::info!("releasing the ports, addresses and hosts that are no longer in use");
             self.observe(None);
             self.edit(Owners::forget_idle);
@@ -159,27 +175,6 @@ impl NodeOwners {
             Err(error) => tracing::warn!(%error, "cannot list the machine's listening sockets"),
         }
     }
-}
-
-/// The tables of some ready nodes, for an agent that has missed what they have seen.
-pub(crate) async fn of_other_nodes(client: &Client, node_name: &str) -> Vec<Owners> {
-    let nodes = Api::<Node>::all(client.clone());
-    let parameters = ListParams::default().limit(OWNER_TABLES_ASKED);
-    let listed = retry("read the other nodes' owners", || nodes.list(&parameters)).await;
-
-    let is_ready = |node: &&Node| {
-        let conditions = node.status.iter().flat_map(|status| &status.conditions);
-        conditions.flatten().any(|condition| {
-            NodeConditionType::Ready.is(&condition.type_)
-                && ConditionStatus::True.is(&condition.status)
-        })
-    };
-    let others = listed.iter().filter(|node| node.name_any() != node_name);
-    others.filter(is_ready).map(table_of).collect()
-}
-
-fn table_of(node: &Node) -> Owners {
-    Owners::of(|key| node.annotations().get(key).map(String::as_str))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ mod endpoints;
 pub(crate) mod health_ports;
 pub mod host_ports;
 pub mod kernel;
-mod load_balancer;
+pub(crate) mod load_balancer;
 pub(crate) mod machines;
 pub(crate) mod node_ports;
 pub(crate) mod objects;

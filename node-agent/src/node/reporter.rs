@@ -20,6 +20,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kontiki_rules::keywords::{ConditionStatus, Keyword, NodeConditionType};
+use kontiki_rules::kubelet;
+use kontiki_rules::owners::{OWNERS_ANNOTATION, keeps_no_table};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use parking_lot::Mutex;
@@ -251,10 +253,16 @@ impl NodeReporter {
             // The Node exists. Its taints stay: as with the kubelet, the configured ones apply only
             // at its creation.
             Err(kube::Error::Api(status)) if status.code == 409 => {
+                let existing = nodes.get(name).await?;
                 // Keep the result of the earlier link test.
-                if self.config.network == Mode::Auto && has_bad_link(&nodes.get(name).await?) {
+                if self.config.network == Mode::Auto && has_bad_link(&existing) {
                     annotations.remove(LINK);
                 }
+                // Before the report, after which the table would count again.
+                if keeps_no_table(kubelet::runtime(&existing)) {
+                    annotations.insert(OWNERS_ANNOTATION, None);
+                }
+
                 let metadata =
                     json!({"metadata": {"labels": self.labels(), "annotations": annotations}});
                 nodes

@@ -8,16 +8,30 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use super::{Entry, Name, Owner, Owners, Port};
 use crate::ingress::{SOCKETS_ANNOTATION, sockets};
+use crate::kubelet::AGENT_RUNTIME;
 use crate::network::Protocol;
 use crate::network::limits::{PUBLISHED_HOSTS_MAX, PUBLISHED_OWNERS_MAX};
 
-/// Annotation of a Node: its [`Owners`]. An administrator removes it to end the grace periods.
+/// Annotation of a Node: its [`Owners`].
 pub const OWNERS_ANNOTATION: &str = "kontiki/owners";
 
+/// With this value an administrator ends the grace periods. A missing annotation cannot mean that,
+/// because a restore may remove it.
+pub const RELEASE: &str = "release";
+
+/// Whether the agent with this `containerRuntimeVersion` ignores the annotation. After a rollback
+/// to it, the Node has a table that gets more wrong every day.
+pub fn keeps_no_table(runtime: &str) -> bool {
+    let release = runtime.strip_prefix(AGENT_RUNTIME);
+    release.is_some_and(|release| release.starts_with("0.6."))
+}
+
 impl Owners {
-    /// The table of the Node that has these annotations. Skips what it cannot read.
-    pub fn of<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Self {
-        let text = annotation(OWNERS_ANNOTATION).unwrap_or_default();
+    /// The table of the Node that has this `containerRuntimeVersion` and these annotations. Skips
+    /// what it cannot read.
+    pub fn of<'a>(runtime: &str, annotation: impl Fn(&str) -> Option<&'a str>) -> Self {
+        let text = annotation(OWNERS_ANNOTATION).filter(|_| !keeps_no_table(runtime));
+        let text = text.unwrap_or_default();
         let stored: BTreeMap<String, Vec<String>> = serde_json::from_str(text).unwrap_or_default();
 
         let mut owners = Self::default();

@@ -1,5 +1,5 @@
 use super::*;
-use crate::ingress::SOCKETS_ANNOTATION;
+use crate::ingress::{HostOwners, SOCKETS_ANNOTATION};
 use crate::network::limits::{PUBLISHED_HOSTS_MAX, PUBLISHED_OWNERS_MAX};
 
 fn tcp(address: &str, number: u16) -> Port {
@@ -28,7 +28,9 @@ fn host(name: &str, namespace: &str, is_evident: bool) -> Use {
 
 fn restarted(owners: &Owners) -> Owners {
     let text = owners.annotation();
-    Owners::of(|key| (key == OWNERS_ANNOTATION).then_some(&text))
+    Owners::of("kontiki://0.7.0", |key| {
+        (key == OWNERS_ANNOTATION).then_some(&text)
+    })
 }
 
 fn wait(owners: &mut Owners, minutes: u32) {
@@ -86,7 +88,9 @@ fn a_port_of_all_addresses_overlaps_with_that_of_each() {
 #[test]
 fn the_proxy_keeps_its_ports_until_it_is_retired_or_an_administrator_acts() {
     let port = tcp("192.0.2.1", 80);
-    let mut owners = Owners::of(|key| (key == SOCKETS_ANNOTATION).then_some("192.0.2.1:80"));
+    let mut owners = Owners::of("kontiki://0.6.0", |key| {
+        (key == SOCKETS_ANNOTATION).then_some("192.0.2.1:80")
+    });
     wait(&mut owners, 3 * OWNER_GRACE_MINUTES);
     assert_eq!(owners.rival(port, &pods("shop")), Some(&Owner::Proxy));
 
@@ -142,12 +146,37 @@ fn a_new_node_adopts_only_the_hosts_that_no_ingress_names() {
     let mut new = Owners::default();
     new.set_hosts(&[host("named.org", "other", true)]);
 
-    new.adopt_hosts(&restarted(&old));
+    new.adopt_hosts(&restarted(&old).hosts());
 
     assert_eq!(
         new.annotation(),
         r#"{"namespace/other":["named.org"],"namespace/shop":["gone.org"]}"#
     );
+}
+
+#[test]
+fn hosts_that_only_other_nodes_know_are_reserved_but_not_passed_on() {
+    let mut owners = Owners::default();
+    owners.set_hosts(&[host("named.org", "other", true)]);
+    let elsewhere = ["gone.org", "named.org"].map(|host| (host.to_owned(), "shop".to_owned()));
+
+    let reserved = HostOwners::new(&owners.placeholders_beside(&elsewhere.into()), []);
+
+    assert_eq!(reserved.owner("gone.org"), Some("shop"));
+    assert_eq!(reserved.owner("named.org"), None);
+    assert_eq!(owners.annotation(), r#"{"namespace/other":["named.org"]}"#);
+}
+
+#[test]
+fn a_table_does_not_count_after_a_rollback_to_an_agent_that_keeps_none() {
+    let table = r#"{"namespace/shop":["192.0.2.1:8080/TCP"]}"#;
+    let is_free = |runtime| {
+        let owners = Owners::of(runtime, |key| (key == OWNERS_ANNOTATION).then_some(table));
+        owners.is_free(tcp("192.0.2.1", 8080))
+    };
+
+    assert!(is_free("kontiki://0.6.0"));
+    assert!(!is_free("kontiki://0.7.0"));
 }
 
 #[test]

@@ -76,7 +76,8 @@ pub fn check(
 }
 
 fn owners(node: core_v1::Node<'_>) -> Owners {
-    Owners::of(|key| node.metadata().annotations().get(key))
+    let runtime = node.status().node_info().container_runtime_version();
+    Owners::of(runtime, |key| node.metadata().annotations().get(key))
 }
 
 /// The tables that have one of these addresses or hosts. That of a node which is not ready does not

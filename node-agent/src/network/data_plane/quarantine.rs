@@ -8,13 +8,17 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::IpAddr;
 
-use kontiki_rules::network::{Family, Network};
+use k8s_openapi::api::core::v1::ServicePort;
+use kontiki_rules::network::limits::SERVICE_FRONTENDS_MAX;
+use kontiki_rules::network::{Family, Network, octets};
+use kontiki_rules::owners::Port;
 
 use super::mirror::Mirror;
-use crate::network::services::Protocol;
 use crate::network::services::kernel::{REFUSE, commit, create_refusal, protocol_number};
 use crate::network::services::objects::Objects;
+use crate::network::services::{Protocol, load_balancer};
 use crate::runtime::network::interlock::ISOLATED;
 use crate::runtime::network::nftables::Side::{self, Destination, Source};
 use crate::runtime::network::nftables::{
@@ -49,7 +53,7 @@ pub(super) struct Rules {
     extent: Extent,
     own: BTreeSet<Network>,
     others: BTreeSet<Network>,
-    service_ports: BTreeSet<(Protocol, u16)>,
+    service_ports: BTreeSet<Port>,
 }
 
 impl Rules {
@@ -59,26 +63,48 @@ impl Rules {
             extent,
             own: parse(&mirror.peers.own_ranges),
             others: parse(&mirror.peers.ranges),
-            service_ports: mirror.services.read(outside_ports),
+            service_ports: mirror
+                .services
+                .read(|objects| outside_ports(objects, mirror.peers.own_address)),
         }
     }
 }
 
-/// The ports at which clients outside reach Services.
-fn outside_ports(objects: &Objects) -> BTreeSet<(Protocol, u16)> {
-    let mut ports = BTreeSet::new();
-    for spec in objects.services().filter_map(|it| it.spec.as_ref()) {
-        let has_address = spec.type_.as_deref() == Some("LoadBalancer")
-            || spec.external_ips.as_ref().is_some_and(|it| !it.is_empty());
+/// The ports at which clients outside reach Services. The same number on another address may be a
+/// pod's `hostPort`.
+fn outside_ports(objects: &Objects, node: Option<IpAddr>) -> BTreeSet<Port> {
+    let everywhere = [Family::V4, Family::V6].map(Family::unspecified);
 
-        for port in spec.ports.iter().flatten() {
-            let protocol = Protocol::parse(port.protocol.as_deref());
-            let numbers = [port.node_port, has_address.then_some(port.port)];
-            let numbers = numbers.into_iter().flatten();
-            ports.extend(numbers.filter_map(|it| Some((protocol, u16::try_from(it).ok()?))));
-        }
+    let mut ports = BTreeSet::new();
+    for service in objects.services() {
+        let is_on_nodes = load_balancer::uses_node_addresses(service);
+        let mut addresses = load_balancer::own_addresses(service);
+        let balanced = load_balancer::addresses(service);
+        addresses.extend(balanced.filter(|it| !is_on_nodes || node.is_none_or(|own| own == *it)));
+
+        let declared = service.spec.iter().flat_map(|spec| &spec.ports).flatten();
+        let node_ports = declared
+            .clone()
+            .flat_map(|port| on_each(&everywhere, port, port.node_port));
+        let external = declared.flat_map(|port| on_each(&addresses, port, Some(port.port)));
+        ports.extend(node_ports.chain(external.take(SERVICE_FRONTENDS_MAX)));
     }
     ports
+}
+
+fn on_each<'a>(
+    addresses: impl IntoIterator<Item = &'a IpAddr>,
+    port: &ServicePort,
+    number: Option<i32>,
+) -> impl Iterator<Item = Port> {
+    let protocol = Protocol::parse(port.protocol.as_deref());
+    addresses.into_iter().filter_map(move |&address| {
+        Some(Port {
+            protocol,
+            number: number?.try_into().ok()?,
+            address,
+        })
+    })
 }
 
 /// One agent's tables, one for each address family.
@@ -186,19 +212,21 @@ fn refuse_others(transaction: &mut Transaction<'_>, others: &BTreeSet<Network>) 
 }
 
 /// One rule for each port, because `nft` cannot read a connection's port in a key.
-fn refuse_ports(transaction: &mut Transaction<'_>, ports: &BTreeSet<(Protocol, u16)>) {
+fn refuse_ports(transaction: &mut Transaction<'_>, ports: &BTreeSet<Port>) {
     transaction.create_chain(SERVICE_PORTS, None);
-    for (protocol, port) in ports {
-        let protocol = protocol_number(*protocol);
-        let port = port.to_be_bytes();
-        let is_port = [
-            E::OriginalPort { to: 0 },
-            E::Equal {
-                from: 0,
-                value: &port,
-            },
-        ];
-        let rule = [&is_protocol(&protocol)[..], &is_port, &[goto(TO_PODS)]].concat();
+    let family = transaction.family;
+    for port in ports.iter().filter(|it| Family::of(it.address) == family) {
+        let protocol = protocol_number(port.protocol);
+        let number = port.number.to_be_bytes();
+        let address = octets(port.address);
+        let is = |value| E::Equal { from: 0, value };
+
+        let mut rule = is_protocol(&protocol).to_vec();
+        rule.extend([E::OriginalPort { to: 0 }, is(&number)]);
+        if !port.address.is_unspecified() {
+            rule.extend([E::OriginalAddress { to: 0 }, is(&address)]);
+        }
+        rule.push(goto(TO_PODS));
         transaction.add_rule(SERVICE_PORTS, &rule);
     }
 }

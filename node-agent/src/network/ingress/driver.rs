@@ -19,7 +19,7 @@ use kontiki_rules::ingress::{
     Access, HostOwners, OwnClasses, SHARED_HOSTS_ANNOTATION, hosts, shared_hosts,
 };
 use kontiki_rules::network::limits::INGRESS_CERTIFICATES_MAX;
-use kontiki_rules::owners::{Owners, Use, how_to_release};
+use kontiki_rules::owners::{Hosts, Use, how_to_release};
 use kube::runtime::reflector::{self, Store, reflector};
 use kube::runtime::watcher;
 use kube::{Client, Resource, ResourceExt as _};
@@ -39,7 +39,7 @@ use crate::client::watch::{Events, Kind, watch_all};
 use crate::config::AgentConfig;
 use crate::limits::SERVICE_EVENTS_AT_ONCE;
 use crate::network::desired::{Desired, Group, Name};
-use crate::network::owners::{NodeOwners, of_other_nodes};
+use crate::network::owners::NodeOwners;
 use crate::network::problems::{Problem, Problems};
 use crate::network::services::driver::Services;
 use crate::supervision::{Panic, build_without_culprits, essential};
@@ -110,13 +110,11 @@ pub(crate) async fn serve(
         sockets.keep_open(served.subscribe(), starting).await;
     };
 
-    let others = of_other_nodes(&client, &config.node_name).await;
     let following = follow(
         client.clone(),
         &served,
         outputs,
         certified.subscribe(),
-        others,
         problems(),
     );
     tokio::join!(
@@ -168,7 +166,6 @@ async fn follow(
         has_ingresses,
     }: Outputs<'_>,
     mut certified: watch::Receiver<Vec<Use>>,
-    mut other_tables: Vec<Owners>,
     mut problems: Problems,
 ) {
     let (ingresses, ingress_changes) =
@@ -180,12 +177,16 @@ async fn follow(
     let mut changes = std::pin::pin!(changes);
 
     let mut edits = table.subscribe();
+    let mut other_tables = table.elsewhere();
+    let mut elsewhere = Hosts::new();
+    let mut has_adopted = false;
     let mut placeholders = Vec::new();
     loop {
         tokio::select! {
             Some(_) = changes.next() => {}
             _ = certified.changed() => {}
-            _ = edits.changed() => if table.read(Owners::placeholders) == placeholders {
+            _ = other_tables.changed() => {}
+            _ = edits.changed() => if table.read(|it| it.placeholders_beside(&elsewhere)) == placeholders {
                 continue;
             },
         }
@@ -194,6 +195,9 @@ async fn follow(
         if !is_complete(&ingresses) || !is_complete(&classes) {
             continue;
         }
+        let Some(of_others) = other_tables.borrow_and_update().clone() else {
+            continue;
+        };
 
         let all_classes = classes.state();
         let classes = || all_classes.iter().map(|class| &**class);
@@ -205,15 +209,16 @@ async fn follow(
             .collect();
 
         let all = own.iter().map(|ingress| &**ingress);
-        let uses = ownership::uses(all, shared_hosts(classes()), &certified.borrow());
+        let uses = ownership::uses(all.clone(), shared_hosts(classes()), &certified.borrow());
+        elsewhere = ownership::unopposed(of_others, all);
         table.edit(|owners| {
             owners.set_hosts(&uses);
-            for other in std::mem::take(&mut other_tables) {
-                owners.adopt_hosts(&other);
+            if !std::mem::replace(&mut has_adopted, true) {
+                owners.adopt_hosts(&elsewhere);
                 owners.set_hosts(&uses);
             }
         });
-        placeholders = table.read(Owners::placeholders);
+        placeholders = table.read(|owners| owners.placeholders_beside(&elsewhere));
 
         let build = |ingresses: &[Arc<Ingress>]| {
             let all = ingresses.iter().map(|ingress| &**ingress);

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_rules::ingress::{CATCH_ALL, HostOwners, by_age, claimed_hosts, is_catch_all};
 use kontiki_rules::names::dns1123_subdomain;
-use kontiki_rules::owners::{Name, Use};
+use kontiki_rules::owners::{Hosts, Name, Use};
 use kube::ResourceExt as _;
 use rustls::sign::CertifiedKey;
 
@@ -43,6 +43,17 @@ pub(crate) fn uses<'a, 'b>(
         uses.extend(certified.iter().filter(is_unclaimed).cloned());
     }
     uses
+}
+
+/// Those hosts of other nodes' tables that take nothing from a stored Ingress, not even from its
+/// wildcard. Otherwise one node could take any site down.
+pub(crate) fn unopposed<'a>(
+    mut hosts: Hosts,
+    ingresses: impl IntoIterator<Item = &'a Ingress>,
+) -> Hosts {
+    let owners = HostOwners::new(ingresses, []);
+    hosts.retain(|host, namespace| owners.may_claim(namespace, host));
+    hosts
 }
 
 /// An Ingress for any host is in fact for the hosts in its certificate. Wildcards do not count,
@@ -85,6 +96,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn another_node_takes_nothing_from_a_stored_wildcard() {
+        let spec = json!({"rules": [{"host": "*.shop.org"}]});
+        let stored = json!({"metadata": {"namespace": "shop"}, "spec": spec});
+        let stored: Ingress = serde_json::from_value(stored).unwrap();
+        let claims = ["gone.org", "www.shop.org"].map(|it| (it.to_owned(), "other".to_owned()));
+
+        let hosts = unopposed(claims.into(), [&stored]);
+
+        assert_eq!(hosts.keys().collect::<Vec<_>>(), ["gone.org"]);
+    }
 
     #[test]
     fn an_ingress_for_any_host_owns_the_plain_names_in_its_certificate() {

@@ -62,6 +62,8 @@ enum Step {
         minutes: u32,
     },
     RestartAgent,
+    /// As by a restore from an early backup.
+    NodeLosesTable,
     AdministratorReleases,
 }
 
@@ -132,8 +134,7 @@ impl Agent {
     }
 
     fn node(&self) -> Node {
-        let annotations = json!({OWNERS_ANNOTATION: self.owners.read(Owners::annotation)});
-        serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap()
+        node_with(&self.owners.read(Owners::annotation))
     }
 
     /// Serves the objects, and returns the tenant that answers each request.
@@ -190,10 +191,16 @@ impl Agent {
     }
 }
 
+fn node_with(annotation: &str) -> Node {
+    let annotations = json!({OWNERS_ANNOTATION: annotation});
+    serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap()
+}
+
 fn step(random: &mut StdRng, objects: &[Object]) -> Step {
-    match random.random_range(0..20) {
+    match random.random_range(0..21) {
         0 => Step::AdministratorReleases,
         1 | 2 => Step::RestartAgent,
+        20 => Step::NodeLosesTable,
         3..=6 => Step::Wait {
             minutes: random.random_range(1..=OWNER_GRACE_MINUTES + 2),
         },
@@ -269,9 +276,13 @@ fn play(seed: u64, remembers: bool) -> Result<usize, String> {
                 });
                 agent = Agent::start(&agent.node());
             }
-            Step::AdministratorReleases => {
+            Step::NodeLosesTable => {
                 agent.owners.set_node(&agent.node());
                 agent.owners.set_node(&Node::default());
+            }
+            Step::AdministratorReleases => {
+                agent.owners.set_node(&agent.node());
+                agent.owners.set_node(&node_with(RELEASE));
                 holders.retain(|target, (holder, _)| answers.get(target) == Some(holder));
             }
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _};
 use k8s_openapi::api::core::v1;
+use kontiki_rules::owners::Hosts;
 use kube::api::{Patch, PatchParams};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, ResourceExt as _};
@@ -29,6 +30,7 @@ use crate::limits::{
 };
 use crate::network::desired::{Desired, Peers};
 use crate::network::host::Damage;
+use crate::network::owners::{NodeOwners, OtherTables};
 use crate::runtime::network::netlink::PublicKey;
 
 /// Why pods may not reach those of other nodes. `None` until the routes are written for the first
@@ -38,6 +40,13 @@ pub(crate) type Outcome = Option<Result<(), String>>;
 /// The other nodes by name.
 type Nodes = BTreeMap<String, Location>;
 
+/// Those who learn of other nodes here.
+#[derive(Clone, Copy)]
+pub(crate) struct Observers<'a> {
+    pub desired: &'a Desired,
+    pub owners: &'a NodeOwners,
+}
+
 /// Never returns. `own` is this node, and `pods` their range.
 pub(crate) async fn follow(
     client: Client,
@@ -46,9 +55,9 @@ pub(crate) async fn follow(
     pods: Networks,
     outcome: &watch::Sender<Outcome>,
     mut damage: Damage,
-    desired: &Desired,
+    Observers { desired, owners }: Observers<'_>,
 ) {
-    let mut events = std::pin::pin!(watch_others(&client, &config.node_name));
+    let mut events = std::pin::pin!(watch_others(&client, &config.node_name, owners));
 
     let mut nodes = None;
     let mut listed = Nodes::new();
@@ -65,7 +74,7 @@ pub(crate) async fn follow(
 
         // With an incomplete list, connections to other nodes would break.
         let Some(nodes) = &nodes else { continue };
-        desired.set_peers(peers(nodes, &config.node_name, Some(pods)));
+        desired.set_peers(peers(nodes, config, Some(pods)));
         reconciler.write(nodes, outcome).await;
 
         if reconciler.finds_bad_link(nodes).await {
@@ -81,14 +90,14 @@ pub(crate) async fn follow(
     }
 }
 
-/// Does only the part of [`follow`] that tells the data plane about other nodes. Never returns.
+/// Does only the part of [`follow`] that tells the observers about other nodes. Never returns.
 pub(crate) async fn follow_peers(
     client: Client,
     config: &AgentConfig,
     pods: Option<Networks>,
-    desired: &Desired,
+    Observers { desired, owners }: Observers<'_>,
 ) {
-    let mut events = std::pin::pin!(watch_others(&client, &config.node_name));
+    let mut events = std::pin::pin!(watch_others(&client, &config.node_name, owners));
     let mut nodes = None;
     let mut listed = Nodes::new();
 
@@ -97,30 +106,55 @@ pub(crate) async fn follow_peers(
             apply(event, &mut nodes, &mut listed);
         }
         if let Some(nodes) = &nodes {
-            desired.set_peers(peers(nodes, &config.node_name, pods));
+            desired.set_peers(peers(nodes, config, pods));
         }
     }
 }
 
-/// Watches all nodes but this one, and yields the events that have arrived together.
-fn watch_others(client: &Client, own: &str) -> impl Stream<Item = Vec<Event<Node>>> {
+/// Watches all nodes but this one, and yields the events that have arrived together. Tells `owners`
+/// of their hosts.
+fn watch_others(
+    client: &Client,
+    own: &str,
+    owners: &NodeOwners,
+) -> impl Stream<Item = Vec<Event<Node>>> {
     let watched = watcher::Config::default().page_size(NODES_PER_PAGE);
     let events = watch_all::<Node>(client, watched).ready_chunks(NODE_EVENTS_AT_ONCE);
 
+    let mut tables = OtherTables::default();
+    let mut is_listed = false;
     events.map(move |events| {
         let log = |error: &watcher::Error| tracing::debug!(%error, "restarting the watch on nodes");
         let events = events.into_iter().filter_map(|it| it.inspect_err(log).ok());
-        events
+        let events: Vec<_> = events
             .filter(|event| name(event).is_none_or(|name| name != own))
-            .collect()
+            .collect();
+
+        for event in &events {
+            match event {
+                Event::Init => {
+                    tables = OtherTables::default();
+                    is_listed = false;
+                }
+                Event::InitApply(node) | Event::Apply(node) => {
+                    tables.set(node.name_any(), node.hosts());
+                }
+                Event::Delete(node) => tables.set(node.name_any(), Hosts::new()),
+                Event::InitDone => is_listed = true,
+            }
+        }
+        if is_listed {
+            owners.set_elsewhere(tables.hosts());
+        }
+        events
     })
 }
 
-fn peers(nodes: &Nodes, own_name: &str, own: Option<Networks>) -> Peers {
+fn peers(nodes: &Nodes, config: &AgentConfig, own: Option<Networks>) -> Peers {
     // In an outage all nodes ask their peers, so each must choose other ones.
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
     let mut healthy: Vec<_> = nodes.iter().filter(|(_, it)| it.is_healthy).collect();
-    healthy.sort_by_cached_key(|(name, _)| hasher.hash_one((own_name, name)));
+    healthy.sort_by_cached_key(|(name, _)| hasher.hash_one((&config.node_name, name)));
     let agents = healthy
         .into_iter()
         .filter_map(|(_, location)| Some((location.node.address, location.agent?).into()))
@@ -131,6 +165,7 @@ fn peers(nodes: &Nodes, own_name: &str, own: Option<Networks>) -> Peers {
         agents: agents.collect(),
         ranges: nodes.values().flat_map(|it| ranges(it.node.pods)).collect(),
         own_ranges: own.into_iter().flat_map(ranges).collect(),
+        own_address: Some(config.address),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What matters of a Node for the routes to its pods.
+//! What matters of a Node to other nodes, above all for the routes to its pods.
 //!
 //! A cluster may have thousands of nodes, whose objects list images and more. This type skips all
 //! that while it is read.
@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_rules::keywords::{ConditionStatus, Keyword, NodeAddressType};
 use kontiki_rules::kubelet::is_kubelet_runtime;
+use kontiki_rules::owners::{Hosts, Owners};
 use kube::core::ClusterResourceScope;
 use kube::{Resource, ResourceExt as _};
 use serde::Deserialize;
@@ -126,15 +127,27 @@ impl Node {
             link: link.and_then(Network::parse),
         };
         let port = u16::try_from(self.status.daemon_endpoints.kubelet_endpoint.port).ok();
-        let holds = |kind: &str| {
-            let mut conditions = self.status.conditions.iter();
-            conditions.any(|it| it.kind == kind && ConditionStatus::True.is(&it.status))
-        };
         Some(Location {
             node,
             agent: if is_kubelet { None } else { port },
-            is_healthy: holds("Ready") && !holds(health::CONDITION),
+            is_healthy: self.holds("Ready") && !self.holds(health::CONDITION),
         })
+    }
+
+    /// The hosts in the table of owners. Nobody ages that of a node which is not ready.
+    pub(crate) fn hosts(&self) -> Hosts {
+        if !self.holds("Ready") {
+            return Hosts::new();
+        }
+
+        let runtime = &self.status.node_info.container_runtime_version;
+        let annotation = |key: &str| self.annotations().get(key).map(String::as_str);
+        Owners::of(runtime, annotation).hosts()
+    }
+
+    fn holds(&self, condition: &str) -> bool {
+        let mut conditions = self.status.conditions.iter();
+        conditions.any(|it| it.kind == condition && ConditionStatus::True.is(&it.status))
     }
 }
 

@@ -148,7 +148,8 @@ impl Strategy for Node {
             .chain(addresses.map(Claim::NodeAddress))
             .collect();
 
-        let owners = Owners::of(|key| node.metadata().annotations().get(key));
+        let runtime = node.status().node_info().container_runtime_version();
+        let owners = Owners::of(runtime, |key| node.metadata().annotations().get(key));
         for (port, _) in owners.tenants_ports() {
             claims.insert(Claim::ExternalPort(port.number.into()));
         }

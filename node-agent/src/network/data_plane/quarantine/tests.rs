@@ -14,8 +14,8 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use super::*;
 use crate::runtime::unshare_network_of_thread;
 
-/// A node port for the other node's pod and one for its own, a `hostPort`, and a cluster IP. The
-/// pod is isolated.
+/// A node port for the other node's pod and one for its own, a `hostPort`, a load balancer with the
+/// same port number on another address, and a cluster IP. The pod is isolated.
 const RULES: &str = "table ip services {
     chain translate {
         tcp dport 30001 dnat to 10.244.2.2:80
@@ -87,11 +87,21 @@ fn connect(address: &str) -> Option<TcpStream> {
 
 fn rules(extent: Extent) -> Rules {
     let range = |text| BTreeSet::from([Network::parse(text).unwrap()]);
+    let tcp = |address: &str, number| Port {
+        protocol: Protocol::Tcp,
+        number,
+        address: address.parse().unwrap(),
+    };
     Rules {
         extent,
         own: range("10.244.1.0/24"),
         others: range("10.244.2.0/24"),
-        service_ports: [30001, 30002].map(|port| (Protocol::Tcp, port)).into(),
+        service_ports: [
+            tcp("0.0.0.0", 30001),
+            tcp("0.0.0.0", 30002),
+            tcp("198.51.100.1", 8080),
+        ]
+        .into(),
     }
 }
 
@@ -109,6 +119,7 @@ fn a_stale_node_refuses_only_what_may_have_changed_hands() {
     let paths = [
         ("remote-node-port", Some(&client), "192.0.2.1:30001"),
         ("local-node-port", Some(&client), "192.0.2.1:30002"),
+        ("load-balancer", Some(&client), "198.51.100.1:8080"),
         ("host-port", Some(&client), "192.0.2.1:8080"),
         ("cluster-ip", Some(&pod), "192.0.2.96:80"),
         ("other-pod", Some(&pod), "10.244.2.2:80"),

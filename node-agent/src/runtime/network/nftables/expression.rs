@@ -85,6 +85,10 @@ pub(crate) enum Expression<'a> {
     OriginalPort {
         to: u32,
     },
+    /// The address to which the connection's client has sent, before DNAT.
+    OriginalAddress {
+        to: u32,
+    },
     /// Whether the packet's destination is an address of this machine, among others: `RTN_*`.
     DestinationType {
         to: u32,
@@ -215,11 +219,16 @@ impl Expression<'_> {
                 numbers(out, "ct", &[(1, register(to)), (2, key.cast_unsigned())])
             }
             Self::OriginalPort { to } => {
-                const ORIGINAL: u8 = 0;
-                let key = libc::NFT_CT_PROTO_DST.cast_unsigned();
-                expression(out, "ct", &[(1, register(to)), (2, key)], |data| {
-                    data.attribute(3, &[ORIGINAL])
-                });
+                load_original(out, libc::NFT_CT_PROTO_DST.cast_unsigned(), to)
+            }
+            Self::OriginalAddress { to } => {
+                const DESTINATION_IPV4: u32 = 20;
+                const DESTINATION_IPV6: u32 = 22;
+                let key = match family {
+                    Family::V4 => DESTINATION_IPV4,
+                    Family::V6 => DESTINATION_IPV6,
+                };
+                load_original(out, key, to)
             }
             Self::DestinationType { to } => {
                 numbers(
@@ -403,6 +412,14 @@ fn load(out: &mut Encoder, base: i32, offset: u32, length: u32, to: u32) {
             (4, length),
         ],
     );
+}
+
+/// Loads a property that the connection had in its first packet.
+fn load_original(out: &mut Encoder, key: u32, to: u32) {
+    const ORIGINAL: u8 = 0;
+    expression(out, "ct", &[(1, register(to)), (2, key)], |data| {
+        data.attribute(3, &[ORIGINAL])
+    });
 }
 
 fn load_address(out: &mut Encoder, family: Family, side: Side, to: u32) {
