@@ -353,5 +353,8 @@ pub(crate) const PLAN_RELEASE_SIZE_MAX: u64 = 64 << 20;
 /// How often a server reads the cluster's identity, which changes when its store is restored under
 /// it.
 pub(crate) const IDENTITY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// After this many checks without a change, a server writes the identity again. A restore with
+/// etcd's tools is noticed if it goes back beyond such a write.
+pub(crate) const IDENTITY_CHECKS_PER_WRITE: u32 = 6;
 /// The same while the store has no record of it.
 pub(crate) const IDENTITY_RETRY_INTERVAL: Duration = Duration::from_millis(500);

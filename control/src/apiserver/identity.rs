@@ -2,10 +2,12 @@
 //! and checked against the one that a node sends.
 //!
 //! The UID is that of the namespace `kube-system`, as for other tools, so clusters and backups of
-//! every release have one. The record names the store's own cluster ID, which every restore
-//! changes, by whatever tool. A server that finds another ID there, or no record, starts an epoch.
-//! Epochs are Unix milliseconds, so that the second restore of a backup gets a later one than the
-//! first.
+//! every release have one. The record names the store's own cluster ID, which our restores change.
+//! A server that finds another ID there, no record, or an older one than it has seen, starts an
+//! epoch. Epochs are Unix milliseconds, so that the second restore of a backup gets a later one than
+//! the first.
+
+mod seen;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,6 +20,8 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
+pub use self::seen::SEEN_FILE;
+use self::seen::{Position, Seen};
 use super::api::{Api, ObjectKey};
 use crate::clock;
 use crate::limits::{IDENTITY_CHECK_INTERVAL, IDENTITY_RETRY_INTERVAL};
@@ -32,6 +36,12 @@ struct Record {
     uid: String,
     epoch: u64,
     store_id: u64,
+}
+
+impl Record {
+    fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("records serialize to JSON")
+    }
 }
 
 /// This server's copy. Cheap to clone.
@@ -80,6 +90,7 @@ impl Identity {
         let mut follower = Follower {
             identity: self.clone(),
             api,
+            seen: Seen::read(&data_dir),
             data_dir,
             recorded: None,
         };
@@ -110,6 +121,7 @@ struct Follower {
     data_dir: PathBuf,
     /// What this process has written to the data directory.
     recorded: Option<ClusterIdentity>,
+    seen: Seen,
 }
 
 impl Follower {
@@ -138,7 +150,7 @@ impl Follower {
     }
 
     /// `None` in a new cluster, until it has its namespaces.
-    async fn find(&self) -> Result<Option<ClusterIdentity>, ApiError> {
+    async fn find(&mut self) -> Result<Option<ClusterIdentity>, ApiError> {
         let request = pb::RangeRequest {
             key: KEY.into(),
             ..Default::default()
@@ -149,8 +161,24 @@ impl Follower {
         let stored = response.kvs.first();
         let record = stored.and_then(|stored| serde_json::from_slice::<Record>(&stored.value).ok());
 
+        let revision = stored.map_or(0, |stored| stored.mod_revision);
+        let position = |record: &Record| Position {
+            store_id,
+            epoch: record.epoch,
+            revision,
+        };
+
         let (uid, earlier_epoch) = match record {
-            Some(record) if record.store_id == store_id => {
+            Some(record)
+                if record.store_id == store_id && !self.seen.is_past(position(&record)) =>
+            {
+                if self.seen.note(position(&record)).await {
+                    // If this fails, another server was faster, or the next check tries again.
+                    let storage = self.api.storage();
+                    let _ = storage
+                        .update(KEY, record.to_json(), revision, &[], 0)
+                        .await;
+                }
                 return Ok(identity(&record.uid, record.epoch));
             }
             Some(record) => (record.uid, record.epoch),
@@ -167,15 +195,16 @@ impl Follower {
             .map_or(0, |known| known.epoch);
         let epoch = clock::unix_ms().max(earlier_epoch.max(on_disk).saturating_add(1));
 
-        let value = serde_json::to_vec(&Record {
+        let record = Record {
             uid: uid.clone(),
             epoch,
             store_id,
-        })
-        .expect("records serialize to JSON");
-        let expected = stored.map_or(0, |stored| stored.mod_revision);
+        };
         let storage = self.api.storage();
-        match storage.update(KEY, value, expected, &[], 0).await {
+        match storage
+            .update(KEY, record.to_json(), revision, &[], 0)
+            .await
+        {
             Ok(Written::Done(_)) => Ok(identity(&uid, epoch)),
             // Another server was faster, or the store is full.
             Ok(_) | Err(_) => Ok(identity(&uid, 0)),

@@ -26,6 +26,7 @@ const OF_SERVER: &[&str] = &[
     ADDRESS_FILE,
     WAL_LINK,
     kontiki_backup::RECORD,
+    kontiki_control::apiserver::identity::SEEN_FILE,
     ballast::FILE,
     founding::TOKEN_FILE,
     local::ETCDCTL_ENV,
