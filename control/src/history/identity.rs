@@ -28,8 +28,8 @@ pub(crate) struct Surroundings {
     /// For each owner reference, the uid of the object that now has its name.
     pub owners: Vec<Option<String>>,
     pub volume: Volume,
-    /// The uid of a token's ServiceAccount.
-    pub account: Option<String>,
+    /// Whether a token's ServiceAccount exists.
+    pub has_account: bool,
     /// A Service's addresses and ports that others hold now.
     pub taken: Vec<Claim>,
 }
@@ -106,7 +106,7 @@ pub(crate) fn prepare_creation(
     caveats.extend(match resource {
         "persistentvolumeclaims" => vec![prepare_claim(object, around.volume)],
         "services" => prepare_service(object, &around.taken),
-        "secrets" => prepare_token(object, around.account.as_deref()).into_iter().collect(),
+        "secrets" => prepare_token(object, around.has_account).into_iter().collect(),
         "persistentvolumes" => {
             prepare_volume(object);
             fixed("If the volume's data was deleted, it does not come back.")
@@ -147,6 +147,14 @@ pub(crate) fn prepare_creation(
 pub(crate) fn prepare_replacement(resource: &str, object: &mut Value, present: &Value) {
     for field in ["ownerReferences", "finalizers"] {
         copy_metadata_field(present, object, field);
+    }
+
+    // The old token ended with the old Secret.
+    if resource == "secrets" && account_of(object).is_some() {
+        remove(object, "/data/token");
+        if let Some(token) = present.pointer("/data/token") {
+            object["data"]["token"] = token.clone();
+        }
     }
 
     let assigned: &[&str] = match resource {
@@ -360,21 +368,18 @@ fn prepare_service(service: &mut Value, taken: &[Claim]) -> Vec<String> {
     caveats
 }
 
-/// The controller deletes a token of another uid, and fills in a missing one.
-fn prepare_token(secret: &mut Value, account: Option<&str>) -> Option<String> {
+/// A token is bound to the uid of its Secret, and an imported one must stay revoked. The controller
+/// fills in a missing token, and deletes a Secret that names another uid of its account.
+fn prepare_token(secret: &mut Value, has_account: bool) -> Option<String> {
     let name = account_of(secret)?.to_owned();
-    if account.is_some() && account == typed::metadata(secret).annotations().get(ACCOUNT_UID) {
-        return None;
-    }
 
     let mut secret = core_v1::Secret::edit(secret);
     secret.metadata().annotations().entry(ACCOUNT_UID).remove();
     secret.data().entry("token").remove();
-    Some(match account {
-        Some(_) => {
-            "It gets a new token: the old one was for the deleted ServiceAccount.".to_owned()
-        }
-        None => format!("It is deleted again unless the ServiceAccount {name} is restored first."),
+    Some(if has_account {
+        "It gets a new token: the deletion has revoked the old one.".to_owned()
+    } else {
+        format!("It is deleted again unless the ServiceAccount {name} is restored first.")
     })
 }
 
@@ -442,6 +447,26 @@ mod tests {
             Volume::of(&volume, &claim, "second", true),
             Volume::Retained { may_patch: true }
         );
+    }
+
+    #[test]
+    fn a_secret_never_gets_its_old_token_back() {
+        let secret = |token: &str| {
+            let annotations = json!({ACCOUNT_NAME: "robot", ACCOUNT_UID: "same"});
+            json!({"metadata": {"annotations": annotations}, "type": TOKEN_TYPE, "data": {"token": token}})
+        };
+        let around = Surroundings {
+            has_account: true,
+            ..Surroundings::default()
+        };
+
+        let mut created = secret("old");
+        prepare_creation("secrets", &mut created, &around);
+        assert_eq!(created["data"]["token"], json!(null));
+
+        let mut replacing = secret("old");
+        prepare_replacement("secrets", &mut replacing, &secret("new"));
+        assert_eq!(replacing["data"]["token"], "new");
     }
 
     #[test]

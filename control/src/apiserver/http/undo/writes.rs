@@ -308,8 +308,7 @@ impl Undoing<'_> {
         ) {
             ("secrets", Some(name), _) => {
                 let found = uid_of(core_kind("serviceaccounts"), name).await?;
-                around.account =
-                    found.or_else(|| is_coming("ServiceAccount", name).then(String::new));
+                around.has_account = found.is_some() || is_coming("ServiceAccount", name);
             }
             ("services", ..) => {
                 let services = api.cache(core_kind("services"));
