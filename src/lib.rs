@@ -96,7 +96,7 @@ enum Command {
     /// the diff and asks.
     Undo(undo::Arguments),
     /// Show what applying a manifest would do to objects and pods. Exits with 3 if it would fail or
-    /// not fit.
+    /// not fit, and with 5 if your rights do not show whether it fits.
     Plan(plan::Arguments),
     /// Say why an application is broken, and which change came before. For a pod, also where it can run.
     Why(why::Arguments),

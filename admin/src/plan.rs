@@ -30,9 +30,14 @@ pub fn summary(plan: &Plan) -> String {
         deleted => format!("{deleted} to delete, "),
     };
     let problems = plan.problems.len();
+    let doubt = if plan.is_fit_unknown {
+        ", but the new pods may not fit"
+    } else {
+        ""
+    };
 
     format!(
-        "{} to create, {} to change, {deleted}{} unchanged; {problems} {}.",
+        "{} to create, {} to change, {deleted}{} unchanged; {problems} {}{doubt}.",
         count(Some("create")),
         count(Some("change")),
         count(None),

@@ -28,6 +28,7 @@ use kube::Client;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use self::copy::Scope;
 use self::dry_run::{Answer, Refusal};
 pub use self::edit::Edit;
 use self::sandbox::{Sandbox, built_in};
@@ -56,6 +57,7 @@ pub struct Options {
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Plan {
     /// The commands whose effect this is.
     pub tools: Vec<String>,
@@ -65,6 +67,8 @@ pub struct Plan {
     pub problems: Vec<String>,
     /// What could not be checked.
     pub notes: Vec<String>,
+    /// Whether there may be new pods, and the user may not read the nodes that they have to fit.
+    pub is_fit_unknown: bool,
     /// Why the pods could not be foreseen.
     pub failure: Option<String>,
 }
@@ -188,9 +192,19 @@ async fn forecast(client: &Client, answers: Vec<Answer>, mut plan: Plan) -> kube
         }
         simulation.run(&mut plan);
     }
+    plan.is_fit_unknown = sandbox.scope == Scope::Namespaces && may_add_pods(&plan, &answers);
 
     hide_values(&mut plan, &answers);
     Ok(plan)
+}
+
+/// A copy without nodes shows no pods of a DaemonSet.
+fn may_add_pods(plan: &Plan, answers: &[Answer]) -> bool {
+    let is_daemon_set = |answer: &Answer| answer.resource.as_ref() == Some(&Resource::DAEMON_SET);
+    plan.workloads.iter().any(|one| !one.created.is_empty())
+        || answers
+            .iter()
+            .any(|one| is_daemon_set(one) && one.changes())
 }
 
 /// The last step of every plan, so that it does not matter who has written a message.

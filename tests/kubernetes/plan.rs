@@ -2,8 +2,10 @@
 //!
 //! xtask: slow
 
+use std::path::Path;
 use std::process::Command;
 
+use super::history::words;
 use crate::support::dev::{Dev, TIMEOUT};
 use crate::support::{KONTIKI, text, wait_for};
 
@@ -59,13 +61,17 @@ spec:
     )
 }
 
-/// The exit code, and all that was printed. The manifest comes through a pipe, as Helm's does.
 fn plan(dev: &Dev, manifest: &str) -> (i32, String) {
+    plan_as(dev, dev.kubeconfig(), manifest)
+}
+
+/// The exit code, and all that was printed. The manifest comes through a pipe, as Helm's does.
+fn plan_as(dev: &Dev, kubeconfig: &Path, manifest: &str) -> (i32, String) {
     let input = dev.kubectl().manifest(manifest).reopen().unwrap();
     let mut command = Command::new(KONTIKI);
     let output = command
         .args(["plan", "--exit-code", "-f", "-"])
-        .env("KUBECONFIG", dev.kubeconfig())
+        .env("KUBECONFIG", kubeconfig)
         .stdin(input)
         .output()
         .unwrap();
@@ -82,6 +88,19 @@ fn check(dev: &Dev, manifest: &str, code: i32, parts: &[(&str, usize)]) {
     for (part, count) in parts {
         assert_eq!(shown.matches(part).count(), *count, "{part}: {shown}");
     }
+}
+
+fn a_colleague_is_not_told_that_pods_fit(dev: &Dev) {
+    let binding = "-n shop create rolebinding ann --clusterrole=edit --user=ann";
+    dev.kubectl().run(&words(binding));
+    let ann = dev.kubeconfig_of("ann");
+    let deployment = SHOP.rsplit("---").nth(1).unwrap();
+
+    let (code, shown) = plan_as(dev, &ann, deployment);
+    assert_eq!(code, 0, "{shown}");
+    let (code, shown) = plan_as(dev, &ann, &deployment.replace("cpu: 1m", "cpu: 999"));
+    assert_eq!(code, 5, "{shown}");
+    assert!(shown.contains("the new pods may not fit"), "{shown}");
 }
 
 #[test]
@@ -142,6 +161,7 @@ fn a_plan_foresees_pods_and_changes_nothing_and_a_trace_follows_the_command() {
         &[("unknown field \"spec.replica\"", 1)],
     );
     check(&dev, "", 1, &[("no objects", 1)]);
+    a_colleague_is_not_told_that_pods_fit(&dev);
     assert_eq!(
         kubectl.run(&[
             "-n",

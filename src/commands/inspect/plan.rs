@@ -14,6 +14,7 @@ use super::status::Format;
 /// 1 is an error and 2 a wrong flag, as in every command.
 const EXIT_PROBLEMS: u8 = 3;
 const EXIT_CHANGES: u8 = 4;
+const EXIT_FIT_UNKNOWN: u8 = 5;
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -86,6 +87,8 @@ fn show(arguments: &Arguments) -> Result<ExitCode> {
     }
     Ok(if !plan.problems.is_empty() {
         EXIT_PROBLEMS.into()
+    } else if plan.is_fit_unknown {
+        EXIT_FIT_UNKNOWN.into()
     } else if arguments.exit_code && plan.objects.iter().any(|object| object.changes) {
         EXIT_CHANGES.into()
     } else {
