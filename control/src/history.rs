@@ -18,7 +18,11 @@ pub(crate) mod mistake;
 pub(crate) mod record;
 pub(crate) mod restore;
 
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
 use k8s_openapi::jiff::Timestamp;
+use kontiki_controllers::ControllersConfig;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -111,14 +115,21 @@ impl Write {
     }
 }
 
+/// The other accounts of `kube-system` belong to add-ons and pipelines, which act for people.
 pub(crate) fn is_component(user: &str) -> bool {
-    let own = [
-        "system:apiserver",
-        "system:kube-",
-        "system:node:",
-        "system:serviceaccount:kube-system:",
-    ];
-    own.iter().any(|prefix| user.starts_with(prefix))
+    static CONTROLLERS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
+        let controllers = kontiki_controllers::controllers(&ControllersConfig::default());
+        let accounts = controllers.iter().map(|controller| controller.name());
+        // Only the names include the controller that needs a signer.
+        accounts.chain(kontiki_controllers::names()).collect()
+    });
+
+    match user.strip_prefix("system:serviceaccount:kube-system:") {
+        Some(account) => CONTROLLERS.contains(account),
+        None => ["system:apiserver", "system:kube-", "system:node:"]
+            .iter()
+            .any(|prefix| user.starts_with(prefix)),
+    }
 }
 
 /// The object that a change belongs to.
@@ -253,4 +264,25 @@ pub struct LeftOut {
     pub subject: Subject,
     pub kind: String,
     pub why: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_auth::authentication::user::component;
+
+    use super::*;
+
+    #[test]
+    fn only_the_controllers_among_the_accounts_of_kube_system_are_components() {
+        for name in [
+            "namespace-controller",
+            "generic-garbage-collector",
+            "certificate-controller",
+            "ingress-controller",
+            kontiki_controllers::autoscaler::NAME,
+        ] {
+            assert!(is_component(&component(name).name), "{name}");
+        }
+        assert!(!is_component("system:serviceaccount:kube-system:deployer"));
+    }
 }
