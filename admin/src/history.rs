@@ -1,5 +1,6 @@
 //! Requests for the history of objects, and how its changes are named.
 
+use anyhow::{Context as _, Result};
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::tz::TimeZone;
 use kontiki_control::history::Subject;
@@ -7,6 +8,19 @@ use kontiki_control::history::Subject;
 use crate::api;
 
 pub const UNDO_PATH: &str = "/kontiki/v1/undo";
+
+/// Reads an argument such as `deployment/web`.
+pub fn subject(object: &str, namespace: String) -> Result<Subject> {
+    let (resource, name) = object
+        .split_once('/')
+        .filter(|(kind, name)| !kind.is_empty() && !name.is_empty())
+        .context("name the object as KIND/NAME, such as deployment/web")?;
+    Ok(Subject {
+        resource: resource.to_owned(),
+        namespace,
+        name: name.to_owned(),
+    })
+}
 
 pub fn path(subject: &Subject, since: &str, limit: usize) -> String {
     let Subject {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use kontiki_control::history::{Mistake, Recovery, Step, Subject, Undo};
+use kontiki_control::history::{Mistake, Point, Recovery, Step, Undo, UndoRequest};
 use kube::Client;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{self, Failure};
+use crate::history::UNDO_PATH;
 
 const MISTAKE_PATH: &str = "/kontiki/v1/undo/mistake";
 const STEP_PATH: &str = "/kontiki/v1/undo/step";
@@ -20,21 +21,33 @@ pub async fn preview(client: &Client, mistake: &Mistake) -> Result<Recovery, Fai
     api::post_within(PREVIEW_TIMEOUT, client, MISTAKE_PATH, mistake).await
 }
 
-/// `None` unless the object's deletion has taken others along.
-pub async fn preview_deletion(
-    client: &Client,
-    subject: &Subject,
-) -> Result<Option<Recovery>, Failure> {
-    let recovery = match preview(client, &Mistake::Deletion(subject.clone())).await {
-        // A server of an older release.
-        Err(Failure {
-            code: Some(404 | 405),
-            ..
-        }) => return Ok(None),
-        recovery => recovery?,
-    };
+/// What the undo of one object would do.
+pub enum Preview {
+    /// Its deletion has taken others along.
+    Cascade(Recovery),
+    Single(Undo),
+}
 
-    Ok(recovery.has_cascade.then_some(recovery))
+/// `request` has no basis.
+pub async fn preview_object(client: &Client, request: &UndoRequest) -> Result<Preview, Failure> {
+    let recovery = match request.point {
+        Point::Previous => preview(client, &Mistake::Deletion(request.subject.clone())).await?,
+        Point::At(_) | Point::Before(_) => Recovery::default(),
+    };
+    if recovery.has_cascade {
+        return Ok(Preview::Cascade(recovery));
+    }
+
+    let mut undo: Undo = api::post(client, UNDO_PATH, request).await?;
+    // Most objects take nothing along, so a gap is only a caveat.
+    if undo.present.is_null() {
+        let gaps = recovery.gaps.iter();
+        undo.caveats.extend(
+            gaps.map(|gap| format!("What was deleted along with it may be missing: {gap}.")),
+        );
+        undo.caveats.extend(recovery.caveats);
+    }
+    Ok(Preview::Single(undo))
 }
 
 /// Goes on after a refusal, and stops when no server answers. Tells `report` of each step.
@@ -114,6 +127,7 @@ pub const HIDDEN_NOTE: &str =
 
 #[cfg(test)]
 mod tests {
+    use kontiki_control::history::Subject;
     use kube::client::Body;
     use serde_json::json;
 

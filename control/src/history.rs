@@ -6,13 +6,16 @@
 //! the present object ([`restore`]).
 //!
 //! A deleted object needs more than its content to work again ([`identity`]), and one [`mistake`]
-//! can span many objects.
+//! can span many objects. Records go by age and size ([`erasure`]), and the history knows each
+//! [`gap`] that this leaves.
 //!
 //! This module is pure, and has the messages of `/kontiki/v1/history` and `/kontiki/v1/undo`. The
 //! API server writes in `api/recorder.rs`, reads in `api/past.rs`, and decides who may see what in
 //! `http/history.rs`.
 
 pub mod delta;
+pub(crate) mod erasure;
+pub mod gap;
 pub(crate) mod identity;
 pub(crate) mod mistake;
 pub(crate) mod record;
@@ -26,6 +29,7 @@ use kontiki_controllers::ControllersConfig;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use self::gap::Gap;
 use crate::known::CoreResource;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -246,6 +250,12 @@ pub struct Recovery {
     pub has_hidden: bool,
     /// Whether it concerns other objects than the one that a [`Mistake::Deletion`] names.
     pub has_cascade: bool,
+    /// Where parts of the mistake may be missing, which are then in neither list.
+    #[serde(default)]
+    pub gaps: Vec<Gap>,
+    /// What else the search for those parts has not covered.
+    #[serde(default)]
+    pub caveats: Vec<String>,
 }
 
 /// The body of `POST /kontiki/v1/undo/step`, which answers with an [`Undo`].

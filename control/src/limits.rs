@@ -314,7 +314,8 @@ pub const TOKEN_AGE_S_MAX: u64 = 24 * 3600;
 /// Time for a renewed token to reach its volume, and for the pod to read it.
 pub const TOKEN_RELOAD_S: u64 = 300;
 
-/// The default size of the history of objects, in bytes. Beyond it, the oldest records go.
+/// The default size of the history of objects, in bytes. Beyond it, the namespaces that have most
+/// lose their oldest records.
 pub const RECORDS_SIZE_DEFAULT: usize = 96 << 20;
 /// The history takes no more than the store's quota divided by this, whatever its size is set to.
 pub(crate) const RECORDS_QUOTA_DIVISOR: u64 = 16;
@@ -330,10 +331,20 @@ pub(crate) const RECORDS_TRANSACTION_SIZE_MAX: usize = OBJECT_SIZE_MAX - (16 << 
 /// interval.
 pub(crate) const RECORDS_TRIMS_PER_BUDGET: usize = 8;
 pub(crate) const RECORDS_TRIM_INTERVAL: Duration = Duration::from_secs(600);
+/// A namespace that has more than the pool's size divided by this loses records before all others.
+pub(crate) const RECORDS_SHARES_PER_BUDGET: usize = 32;
+/// Beyond so many gaps in the history, the oldest become one that covers all objects.
+pub(crate) const RECORDS_GAPS_MAX: usize = 1000;
+/// The pause after the store has refused to take gaps, or to empty a history that is off.
+pub(crate) const RECORDS_WRITE_RETRY: Duration = Duration::from_secs(1);
+/// Ranges that one transaction deletes. Stores take 128 operations by default.
+pub(crate) const STORE_RANGES_PER_TXN: usize = 32;
 /// An answer has only the newest changes within both limits, and says so.
 pub const RECORDS_CHANGES_MAX: usize = 1000;
 pub(crate) const RECORDS_ANSWER_SIZE_MAX: usize = 8 << 20;
-/// The undo of a whole mistake is refused if it would have to read more records, or more bytes of them.
+/// The undo of a user's changes is refused if it would have to read more records, or more bytes of
+/// them, and a deleted owner comes back alone. Only the history's size bounds the undo of a
+/// namespace or a definition, which cannot be split.
 pub(crate) const RECOVERY_RECORDS_MAX: usize = 10_000;
 pub(crate) const RECOVERY_SIZE_MAX: usize = 32 << 20;
 pub(crate) const RECORDS_READS_AT_ONCE: usize = 32;

@@ -92,12 +92,14 @@ pub enum Precondition {
     },
     /// Always holds. The write also gives the key this value.
     Put { key: Bytes, value: Bytes },
+    /// Always holds. The write also deletes the key.
+    Delete { key: Bytes },
 }
 
 impl Precondition {
     fn compare(&self) -> Option<pb::Compare> {
         Some(match self {
-            Self::Put { .. } => return None,
+            Self::Put { .. } | Self::Delete { .. } => return None,
             Self::At { key, mod_revision }
             | Self::Replace {
                 key, mod_revision, ..
@@ -117,6 +119,10 @@ impl Precondition {
     fn effect(&self) -> Option<Op> {
         match self {
             Self::At { .. } => None,
+            Self::Delete { key } => Some(Op::RequestDeleteRange(pb::DeleteRangeRequest {
+                key: key.clone(),
+                ..Default::default()
+            })),
             Self::Replace { key, value, .. }
             | Self::Put { key, value }
             | Self::TakeFence {

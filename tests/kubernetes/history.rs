@@ -239,6 +239,16 @@ fn the_history_keeps_its_size_and_survives_a_new_key() {
             .unwrap_err()
             .contains("too large to keep")
     );
+    let by_ann = "undo --by ann --since 1h --yes";
+    let refusal = run(admin, by_ann).unwrap_err();
+    for part in [
+        "GAP: the history lacks changes of configmaps",
+        "--accept gaps",
+    ] {
+        assert!(refusal.contains(part), "{part}: {refusal}");
+    }
+    run(admin, &format!("{by_ann} --accept gaps")).unwrap();
+
     run(admin, "undo cm/c19 --yes").unwrap();
 
     let server = dev.dir.path().join("data/server-1");

@@ -7,8 +7,9 @@ use axum::response::{IntoResponse, Redirect, Response};
 use bytes::Bytes;
 use http::Uri;
 use kontiki_admin::history::UNDO_PATH;
+use kontiki_admin::undo::Preview;
 use kontiki_admin::{api, undo};
-use kontiki_control::history::{Point, Step};
+use kontiki_control::history::Step;
 use serde::Deserialize;
 
 use super::actions::{self, Action, Draft};
@@ -116,15 +117,9 @@ pub(super) async fn preview_undo(State(app): State<Arc<App>>, uri: Uri) -> Respo
     };
     request.basis = None;
 
-    let recovery = match request.point {
-        Point::Previous => undo::preview_deletion(&app.client, &request.subject).await,
-        Point::At(_) | Point::Before(_) => Ok(None),
-    };
-    let page = match recovery {
-        Ok(Some(recovery)) => history::recovery_page(&request.subject, &recovery),
-        Ok(None) => {
-            history::undo_page(&request, &api::post(&app.client, UNDO_PATH, &request).await)
-        }
+    let page = match undo::preview_object(&app.client, &request).await {
+        Ok(Preview::Cascade(recovery)) => history::recovery_page(&request.subject, &recovery),
+        Ok(Preview::Single(undo)) => history::undo_page(&request, &Ok(undo)),
         Err(why) => history::undo_page(&request, &Err(why)),
     };
     respond(&app, &page)

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_rules::keywords::{Keyword, KindName};
 use kontiki_schema::typed::{self, core_v1};
 
-use super::record::{Pool, RecordKey};
+use super::record::Pool;
 use super::restore::{deletion_start, standing};
 use super::{Change, Mistake, Subject, Verb};
 
@@ -78,8 +78,8 @@ struct Deletion<'a> {
 }
 
 /// Whether a record can be a part of a mistake. Most records are of pods, and need not be read.
-pub(crate) fn may_matter(record: &RecordKey) -> bool {
-    record.pool != Pool::Owned || DATA.contains(&record.subject.resource.as_str())
+pub(crate) fn may_matter(pool: Pool, resource: &str) -> bool {
+    pool != Pool::Owned || DATA.contains(&resource)
 }
 
 /// The objects in the order of their restoration.
@@ -212,21 +212,25 @@ fn consequences<'a>(mistake: &Mistake, histories: &'a Histories) -> BTreeMap<i64
 
 fn deletions(history: &[Change]) -> impl Iterator<Item = Deletion<'_>> {
     history.iter().enumerate().filter_map(|(at, start)| {
-        let is_start = match start.write.verb {
-            Verb::Deleting => true,
-            // Otherwise it began before these changes, and is not ours to take back.
-            Verb::Deleted => typed::metadata(&start.write.before)
-                .deletion_timestamp()
-                .is_none(),
-            Verb::Created | Verb::Updated => false,
-        };
         let end = || {
             history[at..]
                 .iter()
                 .find(|change| change.write.verb == Verb::Deleted)
         };
-        (is_start && deletion_start(history, at) == at).then(|| Deletion { start, end: end() })
+        // A deletion that began before these changes is not ours to take back.
+        (starts_deletion(start) && deletion_start(history, at) == at)
+            .then(|| Deletion { start, end: end() })
     })
+}
+
+pub(crate) fn starts_deletion(change: &Change) -> bool {
+    match change.write.verb {
+        Verb::Deleting => true,
+        Verb::Deleted => typed::metadata(&change.write.before)
+            .deletion_timestamp()
+            .is_none(),
+        Verb::Created | Verb::Updated => false,
+    }
 }
 
 impl<'a> Deletion<'a> {

@@ -1,4 +1,4 @@
-//! The keys of the history's records, and which of them are kept.
+//! The keys of the history's records, and which writes get one.
 //!
 //! A key is `/kontiki/history/1/POOL/MICROSECONDS/SIZE/AUTHOR/RESOURCE/NAMESPACE/NAME`, so that
 //! queries and retention need only keys. `AUTHOR` is `auto` or `user`.
@@ -16,6 +16,12 @@ use crate::known::CoreResource;
 use crate::limits;
 
 pub(crate) const PREFIX: &str = "/kontiki/history/1/";
+/// The prefix of the next two keys.
+pub(crate) const GAPS: &str = "/kontiki/history/1/gaps/";
+/// The gaps as a JSON array.
+pub(crate) const GAP_LIST: &str = "/kontiki/history/1/gaps/list";
+/// Exists unless the history has a gap that the list lacks.
+pub(crate) const GAP_LIST_IS_COMPLETE: &str = "/kontiki/history/1/gaps/complete";
 
 /// Each has an equal share of the size, so that churning pods do not displace the history of their
 /// Deployment.
@@ -80,12 +86,15 @@ pub(crate) struct RecordKey {
     pub subject: Subject,
 }
 
-/// The start of a key. A trim reads this of all keys, so it does not allocate.
-struct KeyStart<'a> {
-    pool: Pool,
-    unix_us: u64,
-    size: usize,
-    rest: &'a str,
+/// A [`RecordKey`] that borrows its text, because a trim reads all keys.
+pub(super) struct KeyParts<'a> {
+    pub pool: Pool,
+    pub unix_us: u64,
+    pub size: usize,
+    is_automatic: bool,
+    pub resource: &'a str,
+    pub namespace: &'a str,
+    name: &'a str,
 }
 
 impl RecordKey {
@@ -102,43 +111,36 @@ impl RecordKey {
     }
 
     pub(crate) fn decode(key: &[u8]) -> Option<Self> {
-        let KeyStart {
-            pool,
-            unix_us,
-            size,
-            rest,
-        } = KeyStart::decode(key)?;
-        let mut parts = rest.splitn(4, '/');
-        let is_automatic = parts.next()? == "auto";
-        let [resource, namespace, name] =
-            [parts.next()?, parts.next()?, parts.next()?].map(str::to_owned);
-
+        let parts = KeyParts::decode(key)?;
         Some(Self {
-            pool,
-            unix_us,
-            size,
-            is_automatic,
+            pool: parts.pool,
+            unix_us: parts.unix_us,
+            size: parts.size,
+            is_automatic: parts.is_automatic,
             subject: Subject {
-                resource,
-                namespace,
-                name,
+                resource: parts.resource.to_owned(),
+                namespace: parts.namespace.to_owned(),
+                name: parts.name.to_owned(),
             },
         })
     }
 }
 
-impl<'a> KeyStart<'a> {
-    fn decode(key: &'a [u8]) -> Option<Self> {
+impl<'a> KeyParts<'a> {
+    pub(super) fn decode(key: &'a [u8]) -> Option<Self> {
         let key = str::from_utf8(key).ok()?;
         let (pool, rest) = Pool::ALL
             .into_iter()
             .find_map(|pool| Some((pool, key.strip_prefix(pool.prefix())?)))?;
-        let mut parts = rest.splitn(3, '/');
+        let mut parts = rest.splitn(6, '/');
         Some(Self {
             pool,
             unix_us: parts.next()?.parse().ok()?,
             size: parts.next()?.parse().ok()?,
-            rest: parts.next()?,
+            is_automatic: parts.next()? == "auto",
+            resource: parts.next()?,
+            namespace: parts.next()?,
+            name: parts.next()?,
         })
     }
 }
@@ -146,22 +148,6 @@ impl<'a> KeyStart<'a> {
 /// What a record counts towards the size of the history.
 pub(crate) fn weight(size: usize) -> usize {
     size.saturating_add(limits::RECORD_OVERHEAD)
-}
-
-/// The newest of a pool's ordered keys that has to go, with all before it.
-pub(crate) fn last_expired<K: AsRef<[u8]>>(
-    keys: &[K],
-    oldest_us: u64,
-    budget: usize,
-) -> Option<&K> {
-    let mut total = 0_usize;
-    keys.iter().rev().find(|key| {
-        let Some(KeyStart { unix_us, size, .. }) = KeyStart::decode(key.as_ref()) else {
-            return false;
-        };
-        total = total.saturating_add(weight(size));
-        total > budget || unix_us < oldest_us
-    })
 }
 
 #[cfg(test)]
@@ -199,26 +185,5 @@ mod tests {
             json!(serde_json::from_value::<Write>(value.clone()).unwrap()),
             value
         );
-    }
-
-    #[test]
-    fn the_oldest_records_go_by_age_or_by_size() {
-        let key = |unix_us| {
-            RecordKey {
-                pool: Pool::Owned,
-                unix_us,
-                size: 50,
-                is_automatic: true,
-                subject: Subject::default(),
-            }
-            .encode()
-        };
-        let keys = [9, 10, 100].map(key);
-
-        assert!(keys.is_sorted());
-        assert_eq!(last_expired(&keys, 9, 3 * weight(50)), None);
-        assert_eq!(last_expired(&keys, 10, 3 * weight(50)), Some(&keys[0]));
-        assert_eq!(last_expired(&keys, 0, 2 * weight(50) - 1), Some(&keys[1]));
-        assert_eq!(last_expired(&keys, 0, 0), Some(&keys[2]));
     }
 }

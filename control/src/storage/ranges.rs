@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
+use kontiki_api::etcdserverpb::request_op::Request as Op;
 
 use super::{Storage, StoreFailure, prefix_end};
 use crate::limits;
@@ -33,22 +34,27 @@ impl Storage {
         }
     }
 
-    /// Deletes the keys from `first` to `last`, both included.
-    pub(crate) async fn delete_through(
-        &self,
-        first: &str,
-        last: &[u8],
-    ) -> Result<(), StoreFailure> {
-        let request = pb::DeleteRangeRequest {
-            key: first.to_owned().into(),
-            range_end: successor(last),
-            prev_kv: false,
-        };
-        let deleted = self.inner.endpoints.call(|mut e| {
-            let request = request.clone();
-            Box::pin(async move { e.kv.delete_range(request).await })
-        });
-        deleted.await.map(drop)
+    /// Deletes the keys from the first to the last of each range, both included. Not atomic.
+    pub(crate) async fn delete_ranges(&self, ranges: &[[&[u8]; 2]]) -> Result<(), StoreFailure> {
+        for batch in ranges.chunks(limits::STORE_RANGES_PER_TXN) {
+            let txn = pb::TxnRequest {
+                success: batch.iter().map(deletion).collect(),
+                ..Default::default()
+            };
+            self.inner.endpoints.txn(&txn).await?;
+        }
+        Ok(())
+    }
+}
+
+fn deletion([first, last]: &[&[u8]; 2]) -> pb::RequestOp {
+    let request = pb::DeleteRangeRequest {
+        key: Bytes::copy_from_slice(first),
+        range_end: successor(last),
+        prev_kv: false,
+    };
+    pb::RequestOp {
+        request: Some(Op::RequestDeleteRange(request)),
     }
 }
 

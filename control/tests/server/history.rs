@@ -1,8 +1,23 @@
-//! Requests that wait for the history's next change.
+//! The routes of the history, and the requests that wait for its next change.
 
+mod gaps;
+
+use kube::Client;
 use serde_json::{Value, json};
 
 use crate::support::world::{World, call, create};
+
+async fn ok(client: &Client, method: &str, path: &str, body: Value) -> Value {
+    let (code, answer) = call(client, method, path, body).await;
+    assert_eq!(code, 200, "{method} {path}: {answer}");
+    answer
+}
+
+async fn changes(client: &Client, query: &str) -> Vec<Value> {
+    let path = format!("/kontiki/v1/history?{query}");
+    let answer = ok(client, "GET", &path, Value::Null).await;
+    answer["changes"].as_array().unwrap().clone()
+}
 
 async fn opened_watches(world: &World) -> u32 {
     let page = world.store_metrics().await;

@@ -1,13 +1,14 @@
 //! `kontiki undo`: gives an object an earlier version again, brings a deleted one back, or takes
 //! back all that one user has changed.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use k8s_openapi::jiff::{RoundMode, Timestamp, TimestampRound, Unit};
 use kontiki_admin::confirm::Confirm;
 use kontiki_admin::kubeconfig::Chosen;
 use kontiki_admin::text::print;
+use kontiki_admin::undo::Preview;
 use kontiki_admin::{api, diff, history, net, undo};
-use kontiki_control::history::{Mistake, Point, Recovery, Step, Subject, Undo, UndoRequest};
+use kontiki_control::history::{Mistake, Point, Recovery, Step, Undo, UndoRequest};
 use kontiki_encodings::duration;
 use kontiki_rules::text::escaped;
 use tokio::runtime::Runtime;
@@ -35,10 +36,19 @@ pub struct Arguments {
     /// With --by: in the whole cluster.
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
+    /// Go on despite this loss.
+    #[arg(long, value_name = "LOSS")]
+    accept: Option<Loss>,
     #[command(flatten)]
     access: api::Access,
     #[command(flatten)]
     confirm: Confirm,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+enum Loss {
+    /// The history lacks some changes of that time, and they stay as they are.
+    Gaps,
 }
 
 fn parse_since(text: &str) -> Result<Timestamp, String> {
@@ -99,13 +109,6 @@ fn undo_user(
 }
 
 fn undo_object(arguments: &Arguments, runtime: &Runtime, cluster: &Chosen) -> Result<()> {
-    let parts = arguments
-        .object
-        .as_deref()
-        .and_then(|object| object.split_once('/'));
-    let (resource, name) = parts
-        .filter(|(kind, name)| !kind.is_empty() && !name.is_empty())
-        .context("name the object as KIND/NAME, such as deployment/web")?;
     let point = arguments
         .to
         .map(Point::At)
@@ -113,23 +116,16 @@ fn undo_object(arguments: &Arguments, runtime: &Runtime, cluster: &Chosen) -> Re
         .unwrap_or_default();
 
     let (client, namespace) = runtime.block_on(arguments.access.connect_to(cluster))?;
-    let subject = Subject {
-        resource: resource.to_owned(),
-        namespace,
-        name: name.to_owned(),
-    };
-    if point == Point::Previous
-        && let Some(recovery) = runtime.block_on(undo::preview_deletion(&client, &subject))?
-    {
-        return recover(arguments, runtime, cluster, &recovery);
-    }
-
+    let object = arguments.object.as_deref().unwrap_or_default();
     let mut request = UndoRequest {
-        subject,
+        subject: history::subject(object, namespace)?,
         point,
         basis: None,
     };
-    let preview: Undo = runtime.block_on(api::post(&client, history::UNDO_PATH, &request))?;
+    let preview = match runtime.block_on(undo::preview_object(&client, &request))? {
+        Preview::Cascade(recovery) => return recover(arguments, runtime, cluster, &recovery),
+        Preview::Single(undo) => undo,
+    };
     if !preview.changes {
         print(format!("{} already is as it was then.\n", title(&preview)));
         return Ok(());
@@ -159,21 +155,13 @@ fn recover(
     cluster: &Chosen,
     recovery: &Recovery,
 ) -> Result<()> {
-    let mut plan: String = recovery
-        .steps
-        .iter()
-        .map(|(_, undo)| text(undo) + "\n")
-        .collect();
-    for left in &recovery.left_out {
-        let line = format!(
-            "LEFT OUT: {}: {}",
-            history::title(&left.kind, &left.subject),
-            left.why
+    let plan = plan(recovery);
+    if !recovery.gaps.is_empty() && arguments.accept != Some(Loss::Gaps) {
+        print(plan);
+        bail!(
+            "nothing was changed, because the history has gaps, and the undo may miss objects. To \
+             restore the rest, pass --accept gaps"
         );
-        plan += &format!("{}\n", escaped(&line));
-    }
-    if recovery.has_hidden {
-        plan += &format!("{}\n", undo::HIDDEN_NOTE);
     }
 
     let count = recovery.steps.len();
@@ -182,9 +170,14 @@ fn recover(
         print(plan + "Nothing to take back.\n");
         return Ok(());
     }
-    arguments
-        .confirm
-        .ask(&format!("{plan}{count} to restore, {left_out} left out."))?;
+    let doubt = if recovery.gaps.is_empty() {
+        ""
+    } else {
+        ", and an unknown number in the gaps"
+    };
+    arguments.confirm.ask(&format!(
+        "{plan}{count} to restore, {left_out} left out{doubt}."
+    ))?;
 
     // The server may have closed the first connection during the prompt.
     let client = runtime.block_on(cluster.client())?;
@@ -210,6 +203,23 @@ fn recover(
         bail!("{remaining} of {count} are not restored; repeat the command to go on");
     }
     Ok(())
+}
+
+fn plan(recovery: &Recovery) -> String {
+    let steps = recovery.steps.iter().map(|(_, undo)| text(undo) + "\n");
+
+    let left_out = recovery.left_out.iter().map(|left| {
+        let title = history::title(&left.kind, &left.subject);
+        format!("LEFT OUT: {title}: {}", left.why)
+    });
+    let notes = left_out
+        .chain(recovery.has_hidden.then(|| undo::HIDDEN_NOTE.to_owned()))
+        .chain(recovery.caveats.iter().cloned())
+        .chain(recovery.gaps.iter().map(|gap| format!("GAP: {gap}")));
+
+    steps
+        .chain(notes.map(|note| format!("{}\n", escaped(&note))))
+        .collect()
 }
 
 fn title(undo: &Undo) -> String {

@@ -283,6 +283,7 @@ pub(crate) fn recovery_page(subject: &Subject, recovery: &Recovery) -> Page {
             .collect::<Vec<_>>()
     );
     let content = html! {
+        @for gap in &recovery.gaps { p.notice.bad { "Objects may be missing: " (gap.to_string()) "." } }
         @for left in &recovery.left_out {
             p.notice.busy { (title(&left.kind, &left.subject)) " is left out: " (left.why) "." }
         }

@@ -1,5 +1,5 @@
-//! The records of the history in the store: `recorder` writes and trims them, and `next_record`
-//! follows them.
+//! The records of the history in the store: `recorder` writes them, `past` reads them, `eraser`
+//! deletes them, `gaps` knows which are missing, and `next_record` follows them.
 
 use std::sync::Arc;
 

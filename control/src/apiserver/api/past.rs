@@ -23,12 +23,18 @@ const NAMESPACES: &str = "/registry/namespaces/";
 pub(crate) struct Listed {
     pub version: i64,
     pub record: RecordKey,
-    key: Bytes,
+    pub(super) key: Bytes,
 }
 
 impl Journal {
     pub(crate) fn keeps_history(&self) -> bool {
         self.recorder.budget > 0
+    }
+
+    /// The history has nothing from before this time.
+    pub(crate) fn retention_start(&self) -> Timestamp {
+        let unix_us = self.recorder.oldest_kept_us().try_into();
+        Timestamp::from_microsecond(unix_us.unwrap_or(0)).unwrap_or_default()
     }
 
     /// The records since a time whose subject is wanted, oldest first.
@@ -37,6 +43,11 @@ impl Journal {
         since_us: u64,
         is_wanted: impl Fn(&Subject) -> bool,
     ) -> Result<Vec<Listed>, ApiError> {
+        // Servers that have not restarted yet may still add some.
+        if !self.keeps_history() {
+            return Ok(Vec::new());
+        }
+
         let mut listed = Vec::new();
         for pool in Pool::ALL {
             let start = pool.start(since_us.max(self.recorder.oldest_kept_us()));

@@ -1,10 +1,8 @@
-//! Adds the [history](crate::history)'s record to the transaction of a write, and deletes old
-//! records.
+//! Adds the [history](crate::history)'s record to the transaction of a write.
 //!
 //! A write never fails for its record: one that is too large loses its content, and a full store
-//! deletes without one.
+//! deletes without one, which opens a [gap](super::gaps).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -14,12 +12,11 @@ use kontiki_schema::status::{ApiError, qualified_resource};
 use kontiki_schema::typed::{self, batch_v1, core_v1};
 use serde_json::Value;
 use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
 
 use super::journal::Journal;
 use super::{ObjectKey, WriteOptions};
 use crate::apiserver::subresource::Subresource;
-use crate::history::record::{Pool, RecordKey, is_recorded, last_expired, weight};
+use crate::history::record::{GAP_LIST_IS_COMPLETE, Pool, RecordKey, is_recorded, weight};
 use crate::history::{Provenance, Subject, Verb, Write, delta};
 use crate::storage::{Precondition, StoreFailure, Written};
 use crate::{clock, limits};
@@ -31,7 +28,8 @@ pub(super) struct Recorder {
     retention: Duration,
     /// What this server has added to each pool since it last trimmed it.
     added: [AtomicUsize; Pool::ALL.len()],
-    has_grown: Notify,
+    pub has_grown: Notify,
+    pub has_opened_gap: Notify,
 }
 
 impl Recorder {
@@ -41,6 +39,7 @@ impl Recorder {
             retention,
             added: Default::default(),
             has_grown: Notify::new(),
+            has_opened_gap: Notify::new(),
         }
     }
 
@@ -48,7 +47,11 @@ impl Recorder {
         clock::unix_us().saturating_sub(self.retention.as_micros().try_into().unwrap_or(u64::MAX))
     }
 
-    fn is_due(&self, pool: Pool) -> bool {
+    pub(super) fn count_anew(&self, pool: Pool) {
+        self.added[pool as usize].store(0, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_due(&self, pool: Pool) -> bool {
         self.added[pool as usize].load(Ordering::Relaxed)
             > self.budget / limits::RECORDS_TRIMS_PER_BUDGET
     }
@@ -79,7 +82,7 @@ impl Journal {
             key,
             new,
             expected,
-            preconditions,
+            mut preconditions,
             ..
         } = transaction;
         let value = new.map(|(_, bytes)| bytes);
@@ -87,26 +90,28 @@ impl Journal {
             Some(_) => key.kind.strategy.storage_ttl_s().unwrap_or(0),
             None => 0,
         };
-        let write = |conditions| {
-            self.storage.write(
-                key.storage_key().into(),
-                value.clone(),
-                expected,
-                conditions,
-                ttl_s,
-            )
-        };
+        let store = &self.storage;
+        let path = || Bytes::from(key.storage_key());
+        let mut written = store
+            .write(path(), value.clone(), expected, &preconditions, ttl_s)
+            .await;
 
         // The history must never be the reason that a write fails for its size.
-        Ok(match write(&preconditions).await {
-            Err(failure)
-                if preconditions.len() > without_record
-                    && is_for_size(&failure, value.is_none()) =>
-            {
-                write(&preconditions[..without_record]).await?
-            }
-            written => written?,
-        })
+        if let Err(failure) = &written
+            && preconditions.len() > without_record
+            && is_for_size(failure, value.is_none())
+        {
+            preconditions.truncate(without_record);
+            preconditions.extend(value.is_none().then(opening_gap));
+            written = store
+                .write(path(), value, expected, &preconditions, ttl_s)
+                .await;
+        }
+
+        if let Some(Precondition::Delete { .. }) = preconditions.last() {
+            self.recorder.has_opened_gap.notify_one();
+        }
+        Ok(written?)
     }
 
     /// Returns the additions to the transaction that store the record, if the write gets one.
@@ -158,7 +163,7 @@ impl Journal {
             .seal(key.kind, path.as_bytes(), plain.into())
             .await
         else {
-            return Vec::new();
+            return vec![opening_gap()];
         };
 
         recorder.added[pool as usize].fetch_add(weight(size), Ordering::Relaxed);
@@ -174,47 +179,12 @@ impl Journal {
             }])
             .collect()
     }
+}
 
-    /// Keeps the history within its age and size. Every server trims, since only that server knows
-    /// how much it has added.
-    pub(crate) async fn trim_history(self: Arc<Self>, shutdown: CancellationToken) {
-        let recorder = &self.recorder;
-        let work = async {
-            // It waits first: a machine that has just started may not know the time yet.
-            let mut deadline = Box::pin(tokio::time::sleep(limits::RECORDS_TRIM_INTERVAL));
-            loop {
-                let is_time = tokio::select! {
-                    () = &mut deadline => true,
-                    () = recorder.has_grown.notified() => false,
-                };
-                if is_time {
-                    deadline.set(tokio::time::sleep(limits::RECORDS_TRIM_INTERVAL));
-                }
-
-                for pool in Pool::ALL
-                    .into_iter()
-                    .filter(|pool| is_time || recorder.is_due(*pool))
-                {
-                    recorder.added[pool as usize].store(0, Ordering::Relaxed);
-                    if let Err(failure) = self.trim(pool).await {
-                        tracing::debug!(%failure, "cannot trim the history");
-                    }
-                }
-            }
-        };
-        shutdown.run_until_cancelled(work).await;
-    }
-
-    async fn trim(&self, pool: Pool) -> Result<(), StoreFailure> {
-        let Self {
-            storage, recorder, ..
-        } = self;
-        let keys = storage.keys(pool.prefix(), pool.prefix()).await?;
-        let keys: Vec<_> = keys.into_iter().map(|(key, _)| key).collect();
-        match last_expired(&keys, recorder.oldest_kept_us(), recorder.budget) {
-            Some(last) => storage.delete_through(pool.prefix(), last).await,
-            None => Ok(()),
-        }
+/// Takes the place of a deletion's record.
+fn opening_gap() -> Precondition {
+    Precondition::Delete {
+        key: GAP_LIST_IS_COMPLETE.into(),
     }
 }
 

@@ -21,6 +21,7 @@ use super::gate::Gate;
 use super::{HandlerResult, respond};
 use crate::apiserver::api::{Api, Listed};
 use crate::history::delta::{essence, mask};
+use crate::history::gap::Gap;
 use crate::history::{Changes, Subject, restore};
 use crate::{clock, limits};
 
@@ -35,12 +36,7 @@ pub(super) struct History {
 
 impl History {
     pub(super) async fn history(&self, user: &User, query: &Query) -> HandlerResult {
-        let text = |name| query.param(name).unwrap_or_default().to_owned();
-        let mut subject = Subject {
-            resource: text("resource"),
-            namespace: text("namespace"),
-            name: text("name"),
-        };
+        let mut subject = subject_of(query);
         let since = query
             .param("since")
             .map_or(Ok(Duration::MAX), duration::parse);
@@ -194,14 +190,10 @@ impl History {
                 namespace,
                 ..
             } = &listed.record.subject;
-            let is_current = creations
-                .get(namespace)
-                .is_some_and(|created| listed.version >= *created);
-            if self.may_list(user, resource, "", &mut decisions).await?
-                || (is_current
-                    && self
-                        .may_list(user, resource, namespace, &mut decisions)
-                        .await?)
+            let is_current = is_current(&creations, namespace, listed.version);
+            if self
+                .may_see(user, resource, namespace, is_current, &mut decisions)
+                .await?
             {
                 visible.push(listed);
             } else {
@@ -209,6 +201,52 @@ impl History {
             }
         }
         Ok((visible, hidden))
+    }
+
+    /// The wanted gaps among the records that the user may read.
+    pub(super) async fn gaps(
+        &self,
+        user: &User,
+        is_wanted: impl Fn(&Gap) -> bool,
+    ) -> Result<Vec<Gap>, ApiError> {
+        let mut gaps = self.api.journal().gaps().await?;
+        gaps.retain(is_wanted);
+        if gaps.is_empty() {
+            return Ok(gaps);
+        }
+
+        let creations = self.api.namespace_creations().await?;
+        let mut decisions = HashMap::new();
+        let mut visible = Vec::new();
+        for gap in gaps {
+            let is_current = is_current(&creations, &gap.namespace, gap.version);
+            if gap.is_everywhere()
+                || self
+                    .may_see(
+                        user,
+                        &gap.resource,
+                        &gap.namespace,
+                        is_current,
+                        &mut decisions,
+                    )
+                    .await?
+            {
+                visible.push(gap);
+            }
+        }
+        Ok(visible)
+    }
+
+    async fn may_see(
+        &self,
+        user: &User,
+        resource: &str,
+        namespace: &str,
+        is_current: bool,
+        decisions: &mut HashMap<(String, String), bool>,
+    ) -> Result<bool, ApiError> {
+        Ok(self.may_list(user, resource, "", decisions).await?
+            || (is_current && self.may_list(user, resource, namespace, decisions).await?))
     }
 
     /// Asks once for each resource and namespace: a denial reads the store, and a webhook may be
@@ -229,6 +267,22 @@ impl History {
             }
         }
     }
+}
+
+fn subject_of(query: &Query) -> Subject {
+    let text = |name| query.param(name).unwrap_or_default().to_owned();
+    Subject {
+        resource: text("resource"),
+        namespace: text("namespace"),
+        name: text("name"),
+    }
+}
+
+/// Whether a version belongs to the namespace that has this name now.
+fn is_current(creations: &HashMap<String, i64>, namespace: &str, version: i64) -> bool {
+    creations
+        .get(namespace)
+        .is_some_and(|created| version >= *created)
 }
 
 pub(super) fn unknown_kind(subject: &Subject) -> ApiError {

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use http::Request;
 use http::header::CONTENT_TYPE;
+use kontiki_api::etcdserverpb::alarm_request::AlarmAction;
+use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use kontiki_api::etcdserverpb::{AlarmRequest, AlarmType};
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
 use kontiki_control::storage::Storage;
 use kontiki_eventually::eventually;
@@ -190,6 +193,22 @@ impl World {
             .compact(storage.revision().await.unwrap())
             .await
             .unwrap();
+    }
+
+    /// Raises or clears the alarm with which the store takes only deletions.
+    pub async fn set_full(&self, is_full: bool) {
+        let action = if is_full {
+            AlarmAction::Activate
+        } else {
+            AlarmAction::Deactivate
+        };
+        let request = AlarmRequest {
+            action: action.into(),
+            member_id: 1,
+            alarm: AlarmType::Nospace.into(),
+        };
+        let mut store = MaintenanceClient::new(self.etcd.channel(0));
+        store.alarm(request).await.unwrap();
     }
 
     pub fn url(&self, server: usize) -> [String; 1] {

@@ -5,14 +5,18 @@ use std::time::Duration;
 
 use axum::body::Body;
 use http::{Response, StatusCode};
+use k8s_openapi::jiff::Timestamp;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use super::super::history::{access, newest};
 use super::super::{HandlerResult, respond};
 use super::writes::{Goal, Obstacle, Prepared};
-use super::{Mode, Undoing, decode};
-use crate::history::mistake::{Histories, Selected, is_container, may_matter, select};
+use super::{Mode, Undoing, decode, refusal};
+use crate::history::gap::{Gap, merged};
+use crate::history::mistake::{
+    Histories, Selected, is_container, may_matter, select, starts_deletion,
+};
 use crate::history::restore::{deletion_start, standing};
 use crate::history::{Change, LeftOut, Mistake, Recovery, Step, Subject, Undo, Verb};
 use crate::limits;
@@ -22,33 +26,32 @@ use crate::object::ErrorBody;
 struct Range {
     /// Empty for the whole cluster.
     namespace: String,
-    since_us: u64,
+    since: Timestamp,
     first_version: i64,
+}
+
+impl Range {
+    fn overlaps(&self, gap: &Gap) -> bool {
+        let is_within =
+            gap.is_everywhere() || self.namespace.is_empty() || gap.namespace == self.namespace;
+        is_within && gap.version >= self.first_version && gap.time >= self.since
+    }
 }
 
 impl Undoing<'_> {
     pub(in super::super) async fn recovery(&self, body: &[u8]) -> HandlerResult {
+        let inner = &self.server.inner;
         let mut mistake: Mistake = decode(body)?;
-        let seat = self.server.inner.seats.take(self.user, self.call).await?;
-        let (histories, has_hidden) = match self.range(&mut mistake).await? {
-            Some(range) => match (self.histories(range).await, &mistake) {
-                // It can still be restored by itself.
-                (Err(error), Mistake::Deletion(subject))
-                    if error.code == 413 && !is_container(subject) =>
-                {
-                    Default::default()
-                }
-                (histories, _) => histories?,
-            },
-            None => Default::default(),
+        let mut recovery = Recovery::default();
+
+        let seat = inner.seats.take(self.user, self.call).await?;
+        let histories = match self.range(&mut mistake).await? {
+            Some(range) => self.search(&mistake, &range, &mut recovery).await?,
+            None => Histories::new(),
         };
         // Each dry run takes its own.
         drop(seat);
 
-        let mut recovery = Recovery {
-            has_hidden,
-            ..Recovery::default()
-        };
         let selected = select(&mistake, &histories)
             .map_err(|why| ApiError::new(409, "Conflict", why.to_string()))?;
         for Selected { history, versions } in selected {
@@ -57,10 +60,10 @@ impl Undoing<'_> {
                 !matches!(&mistake, Mistake::Deletion(named) if named == subject);
             let earlier: Vec<_> = recovery.steps.iter().map(|(_, undo)| undo).collect();
             let previewed = match versions {
-                Ok(versions) => self
-                    .preview(history, versions, &earlier)
-                    .await?
-                    .map_err(|why| why.to_string()),
+                Ok(versions) => {
+                    let previewed = self.preview(history, versions, &earlier).await?;
+                    previewed.map_err(|why| why.to_string())
+                }
                 Err(why) => Err(why.to_owned()),
             };
 
@@ -86,10 +89,9 @@ impl Undoing<'_> {
             Mistake::User {
                 since, namespace, ..
             } => {
-                let since_us = since.as_microsecond().try_into().unwrap_or(0);
                 return Ok(Some(Range {
                     namespace: namespace.clone(),
-                    since_us,
+                    since: *since,
                     first_version: 0,
                 }));
             }
@@ -121,39 +123,71 @@ impl Undoing<'_> {
 
         let start = &changes[deletion_start(&changes, last)];
         subject.clone_from(&start.subject);
+        if is_container(subject) && !starts_deletion(start) {
+            let why = format!(
+                "the history lacks the start of its deletion, so its objects cannot be found. \
+                 --before {} brings it back without them",
+                start.version
+            );
+            return Err(refusal(subject, &why));
+        }
+
         Ok(Some(Range {
             namespace: subject.scope().to_owned(),
             // Not its time: the clock of the server that wrote the consequences may be behind.
-            since_us: 0,
+            since: Timestamp::MIN,
             first_version: start.version,
         }))
     }
 
-    /// Also returns whether the caller may read only some of the records.
-    async fn histories(&self, range: Range) -> Result<(Histories, bool), ApiError> {
+    /// Reads the records in a range, and tells `recovery` what they do not cover.
+    async fn search(
+        &self,
+        mistake: &Mistake,
+        range: &Range,
+        recovery: &mut Recovery,
+    ) -> Result<Histories, ApiError> {
         let inner = &self.server.inner;
         let filter = Subject {
-            namespace: range.namespace,
+            namespace: range.namespace.clone(),
             ..Subject::default()
         };
+        let since_us = range.since.as_microsecond().try_into().unwrap_or(0);
         let (mut listed, mut hidden) = inner
             .history
-            .records_matching(self.user, &filter, range.since_us)
+            .records_matching(self.user, &filter, since_us)
             .await?;
         for records in [&mut listed, &mut hidden] {
             records.retain(|listed| {
-                listed.version >= range.first_version && may_matter(&listed.record)
+                listed.version >= range.first_version
+                    && may_matter(listed.record.pool, &listed.record.subject.resource)
             });
         }
 
+        let count = listed.len();
         let size: usize = listed.iter().map(|listed| listed.record.size).sum();
-        if listed.len() > limits::RECOVERY_RECORDS_MAX || size > limits::RECOVERY_SIZE_MAX {
-            let why = format!(
-                "{} changes since then are too many to take back at once: name a later time, \
-                 a namespace, or a version of one object",
-                listed.len()
-            );
-            return Err(ApiError::new(413, "RequestEntityTooLarge", why));
+        let is_large = count > limits::RECOVERY_RECORDS_MAX || size > limits::RECOVERY_SIZE_MAX;
+        let start = inner.api.journal().retention_start();
+        match mistake {
+            Mistake::User { .. } if is_large => {
+                let why = format!(
+                    "{count} changes since then are too many to take back at once: name a later \
+                     time, a namespace, or a version of one object"
+                );
+                return Err(ApiError::new(413, "RequestEntityTooLarge", why));
+            }
+            Mistake::User { since, .. } if *since < start => {
+                let caveat = format!("The history reaches back only to {start:.0}.");
+                recovery.caveats.push(caveat);
+            }
+            Mistake::Deletion(subject) if is_large && !is_container(subject) => {
+                recovery.caveats.push(format!(
+                    "What was deleted along with it does not come back: {count} changes since then \
+                     are too many to search."
+                ));
+                return Ok(Histories::new());
+            }
+            Mistake::User { .. } | Mistake::Deletion(_) => {}
         }
 
         let mut histories = Histories::new();
@@ -163,8 +197,17 @@ impl Undoing<'_> {
                 .or_default()
                 .push(change);
         }
+
         // A caller who may read nothing there must not learn that records exist.
-        Ok((histories, !hidden.is_empty() && !listed.is_empty()))
+        recovery.has_hidden = !hidden.is_empty() && !listed.is_empty();
+        let is_wanted = |gap: &Gap| range.overlaps(gap);
+        let stored = inner.history.gaps(self.user, is_wanted).await?;
+        let unreadable = histories.values().flatten().filter_map(unreadable);
+        recovery.gaps = merged(stored.into_iter().chain(unreadable));
+        // The gaps may have swallowed all of a container's contents.
+        recovery.has_cascade = !recovery.gaps.is_empty()
+            && matches!(mistake, Mistake::Deletion(subject) if is_container(subject));
+        Ok(histories)
     }
 
     /// The inner error says why the object is left out.
@@ -232,6 +275,16 @@ impl Undoing<'_> {
         };
         Ok(Ok((step, undo)))
     }
+}
+
+/// A record whose key is gone has no author, and may have been any part of a mistake.
+fn unreadable(change: &Change) -> Option<Gap> {
+    change.write.user.is_empty().then(|| Gap {
+        resource: change.subject.resource.clone(),
+        namespace: change.subject.namespace.clone(),
+        version: change.version,
+        time: change.time,
+    })
 }
 
 /// A refusal may quote a Secret's past values.
