@@ -116,7 +116,6 @@ fn a_deleted_namespace_comes_back_with_its_data_also_in_two_runs() {
         &volume,
         r#"-p={"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#,
     ]);
-    kubectl.run(&words("delete namespace shop"));
 
     // She sees all but Secrets, and may restore only some.
     kubectl.run(&words(
@@ -128,6 +127,8 @@ fn a_deleted_namespace_comes_back_with_its_data_also_in_two_runs() {
     kubectl.run(&words(
         "create clusterrolebinding some --clusterrole=some --user=ann",
     ));
+    kubectl.run(&words("delete namespace shop"));
+
     assert!(
         run(ann, "undo namespace/shop")
             .unwrap_err()

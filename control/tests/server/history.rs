@@ -1,6 +1,7 @@
 //! The routes of the history, and the requests that wait for its next change.
 
 mod gaps;
+mod reach;
 
 use kube::Client;
 use serde_json::{Value, json};

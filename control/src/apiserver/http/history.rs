@@ -2,7 +2,9 @@
 //!
 //! One object's past needs `get` on it, and that of many needs `list`. Rights within a namespace
 //! reach back only to its creation, because an earlier namespace of that name may have been someone
-//! else's.
+//! else's. The contents of a change have a shorter [`reach`].
+
+pub(super) mod reach;
 
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
@@ -17,6 +19,7 @@ use kontiki_schema::status::ApiError;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use self::reach::Reach;
 use super::gate::Gate;
 use super::{HandlerResult, respond};
 use crate::apiserver::api::{Api, Listed};
@@ -70,6 +73,7 @@ impl History {
         records.retain(|listed| has_all || !listed.record.is_automatic);
         let shown = newest(&records, limit);
         let mut changes = api.journal().read_records(shown).await?;
+        Reach::new(&self.gate, user).conceal(&mut changes).await?;
 
         // The record of a creation has no content. It can be derived only from all later changes.
         if is_single

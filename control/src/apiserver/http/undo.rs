@@ -22,6 +22,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use self::writes::{Goal, Prepared};
+use super::history::reach::Reach;
 use super::history::{newest, unknown_kind};
 use super::{HandlerResult, HttpServer, Peer, respond};
 use crate::history::{Change, Step, Subject, UndoRequest};
@@ -117,11 +118,13 @@ impl<'a> Undoing<'a> {
         let list = || inner.history.records_of(self.user, subject, Duration::MAX);
 
         for _ in 0..ATTEMPTS {
-            let changes = inner
+            let mut changes = inner
                 .api
                 .journal()
                 .read_records(newest(&list().await?, usize::MAX))
                 .await?;
+            let mut reach = Reach::new(&inner.gate, self.user);
+            reach.conceal(&mut changes).await?;
             let Some(last) = changes.last() else {
                 return Err(if is_served {
                     refusal(subject, "it has no history")

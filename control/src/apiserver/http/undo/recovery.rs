@@ -9,6 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
+use super::super::history::reach::Reach;
 use super::super::history::{access, newest};
 use super::super::{HandlerResult, respond};
 use super::writes::{Goal, Obstacle, Prepared};
@@ -52,6 +53,7 @@ impl Undoing<'_> {
         // Each dry run takes its own.
         drop(seat);
 
+        let mut reach = Reach::new(&inner.gate, self.user);
         let selected = select(&mistake, &histories)
             .map_err(|why| ApiError::new(409, "Conflict", why.to_string()))?;
         for Selected { history, versions } in selected {
@@ -61,7 +63,10 @@ impl Undoing<'_> {
             let earlier: Vec<_> = recovery.steps.iter().map(|(_, undo)| undo).collect();
             let previewed = match versions {
                 Ok(versions) => {
-                    let previewed = self.preview(history, versions, &earlier).await?;
+                    // Only now: an object that is out of reach has to be named, not overlooked.
+                    let mut history = history.to_vec();
+                    reach.conceal(&mut history).await?;
+                    let previewed = self.preview(&history, versions, &earlier).await?;
                     previewed.map_err(|why| why.to_string())
                 }
                 Err(why) => Err(why.to_owned()),
