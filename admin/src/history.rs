@@ -39,6 +39,16 @@ pub fn path(subject: &Subject, since: &str, limit: usize) -> String {
     api::with_query("/kontiki/v1/history", &query)
 }
 
+pub fn forget_path(subject: &Subject, is_dry_run: bool) -> String {
+    let mut query = vec![
+        ("resource", subject.resource.as_str()),
+        ("namespace", &subject.namespace),
+        ("name", &subject.name),
+    ];
+    query.extend(is_dry_run.then_some(("dryRun", "All")));
+    api::with_query("/kontiki/v1/history/forget", &query)
+}
+
 /// `Deployment shop/web`.
 pub fn title(
     kind: &str,

@@ -186,6 +186,14 @@ pub struct Changes {
     pub is_off: bool,
 }
 
+/// The answer of `POST /kontiki/v1/history/forget`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Forgotten {
+    pub subject: Subject,
+    /// The number of its changes.
+    pub count: usize,
+}
+
 /// The state that an undo goes back to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

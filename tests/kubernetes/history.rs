@@ -249,6 +249,8 @@ fn the_history_keeps_its_size_and_survives_a_new_key() {
     }
     run(admin, &format!("{by_ann} --accept gaps")).unwrap();
 
+    run(admin, "history forget cm/c18 --yes").unwrap();
+    assert!(changes(admin, "cm/c18").is_empty());
     run(admin, "undo cm/c19 --yes").unwrap();
 
     let server = dev.dir.path().join("data/server-1");

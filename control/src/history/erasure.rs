@@ -68,6 +68,15 @@ pub(crate) fn trim<K: AsRef<[u8]>>(
     }
 }
 
+/// Erases exactly these keys, which come with their versions.
+pub(crate) fn exactly<K: AsRef<[u8]>>(keys: &[(K, i64)]) -> Erasure<'_> {
+    let records = decode(keys);
+    Erasure {
+        ranges: records.iter().map(|record| [record.key; 2]).collect(),
+        gaps: merged(records.iter().filter_map(Record::gap)),
+    }
+}
+
 fn decode<K: AsRef<[u8]>>(keys: &[(K, i64)]) -> Vec<Record<'_>> {
     keys.iter()
         .filter_map(|(key, version)| {

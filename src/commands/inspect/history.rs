@@ -1,5 +1,7 @@
 //! `kontiki history`: who changed what and when.
 
+mod forget;
+
 use anyhow::{Result, bail};
 use kontiki_admin::diff::print;
 use kontiki_admin::history::{author, local, path, title};
@@ -13,7 +15,10 @@ use super::status::Format;
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// One object, also a deleted one, such as deployment/web; or all of a kind [default:
     /// everything].
     #[arg(value_name = "KIND[/NAME]")]
@@ -31,7 +36,20 @@ pub struct Arguments {
     output: Format,
 }
 
+#[derive(clap::Subcommand, Clone, Debug)]
+enum Command {
+    /// Erase the recorded changes of one object, such as a leaked password.
+    Forget(forget::Arguments),
+}
+
 pub fn run(arguments: &Arguments) -> Result<()> {
+    match &arguments.command {
+        Some(Command::Forget(arguments)) => forget::run(arguments),
+        None => show(arguments),
+    }
+}
+
+fn show(arguments: &Arguments) -> Result<()> {
     let object = arguments.object.as_deref().unwrap_or_default();
     let (resource, name) = object.split_once('/').unwrap_or((object, ""));
     if arguments.all_namespaces && !name.is_empty() {

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::journal::Journal;
+use super::past::Listed;
 use crate::history::erasure::{self, Erasure};
 use crate::history::record::{GAP_LIST_IS_COMPLETE, Pool};
 use crate::limits;
@@ -23,6 +24,14 @@ impl Journal {
             }
         };
         shutdown.run_until_cancelled(work).await;
+    }
+
+    pub(crate) async fn forget(&self, records: &[Listed]) -> Result<(), StoreFailure> {
+        let keys: Vec<_> = records
+            .iter()
+            .map(|listed| (listed.key.clone(), listed.version))
+            .collect();
+        self.erase(erasure::exactly(&keys)).await
     }
 
     async fn keep_within_limits(&self) {

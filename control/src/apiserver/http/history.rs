@@ -25,7 +25,7 @@ use super::{HandlerResult, respond};
 use crate::apiserver::api::{Api, Listed};
 use crate::history::delta::{essence, mask};
 use crate::history::gap::Gap;
-use crate::history::{Changes, Subject, restore};
+use crate::history::{Changes, Forgotten, Subject, restore};
 use crate::{clock, limits};
 
 type Query = Vec<(String, String)>;
@@ -104,6 +104,40 @@ impl History {
             revision,
             is_off: !api.journal().keeps_history(),
         };
+        Ok(respond::json(StatusCode::OK, &json!(answer)))
+    }
+
+    /// Erases the records of one object. The query names it, so that the audit log does too.
+    pub(super) async fn forget(&self, user: &User, query: &Query) -> HandlerResult {
+        let mut subject = subject_of(query);
+        if subject.resource.is_empty() || subject.name.is_empty() {
+            return Err(ApiError::bad_request("resource and name are required"));
+        }
+        let is_served = self.api.resolve(&mut subject).is_some();
+
+        // Not `delete`: whoever has that could then hide their changes, and make them final.
+        let Subject { resource, name, .. } = &subject;
+        let right = access("forget", resource, subject.scope(), name);
+        self.gate.authorize(user, &right).await?;
+
+        let records = self.records_of(user, &subject, Duration::MAX).await?;
+        if records.is_empty() && !is_served {
+            return Err(unknown_kind(&subject));
+        }
+        // Without a definition, the scope is not known, and the records may be cluster-scoped.
+        if records
+            .iter()
+            .any(|listed| listed.record.subject != subject)
+        {
+            let right = access("forget", resource, "", name);
+            self.gate.authorize(user, &right).await?;
+        }
+        if query.param("dryRun").is_none() {
+            self.api.journal().forget(&records).await?;
+        }
+
+        let count = records.len();
+        let answer = Forgotten { subject, count };
         Ok(respond::json(StatusCode::OK, &json!(answer)))
     }
 

@@ -5,7 +5,7 @@ use http::header::CONTENT_TYPE;
 use kube::Client;
 use serde_json::{Value, json};
 
-use super::ok;
+use super::{changes, ok};
 use crate::support::world::{Reply, World, create, send};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -145,5 +145,30 @@ async fn a_member_of_a_group_reaches_only_their_own_changes_and_an_account_none(
         let why = recovery["leftOut"][0]["why"].as_str().unwrap_or_default();
         assert!(why.contains(NO_VERB), "{recovery}");
     }
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn forgetting_needs_its_own_verb_and_erases_one_object() {
+    const FORGET: &str = "/kontiki/v1/history/forget?resource=cm&namespace=default&name=site";
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let ann = Caller { admin, name: "ann" };
+    grant(admin, "edit", &EDIT, user("ann")).await;
+    create(admin, MAPS, site("marlin")).await;
+    create(admin, MAPS, json!({"metadata": {"name": "other"}})).await;
+    set(admin, "tuna").await;
+
+    let (code, refusal) = ann.call("POST", FORGET, json!({})).await;
+    assert_eq!(code, 403);
+    assert!(refusal.to_string().contains("cannot forget"), "{refusal}");
+
+    grant(admin, "forget", &["forget"], user("ann")).await;
+    for path in [&format!("{FORGET}&dryRun=All"), FORGET] {
+        assert_eq!(ann.call("POST", path, json!({})).await.1["count"], 2);
+    }
+    let left = changes(admin, "resource=configmaps&namespace=default").await;
+    let names: Vec<_> = left.iter().map(|one| &one["subject"]["name"]).collect();
+    assert_eq!(names, ["other"]);
     world.stop().await;
 }

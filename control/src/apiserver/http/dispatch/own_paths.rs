@@ -60,6 +60,7 @@ impl OwnRoute {
 enum UserPath {
     History,
     NextChange,
+    Forget,
     Status,
     Undo,
     UndoMistake,
@@ -71,6 +72,7 @@ impl UserPath {
         match path {
             "history" => Some(Self::History),
             "history/next" => Some(Self::NextChange),
+            "history/forget" => Some(Self::Forget),
             "status" => Some(Self::Status),
             "undo" => Some(Self::Undo),
             "undo/mistake" => Some(Self::UndoMistake),
@@ -157,6 +159,10 @@ impl HttpServer {
             (&Method::GET, UserPath::History) => {
                 let _seat = seat().await?;
                 self.inner.history.history(user, query).await
+            }
+            (&Method::POST, UserPath::Forget) => {
+                let _seat = seat().await?;
+                self.inner.history.forget(user, query).await
             }
             (&Method::GET, UserPath::Status) => {
                 let _seat = seat().await?;
