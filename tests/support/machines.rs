@@ -2,6 +2,7 @@
 //! `/var/log`, `/run` and processes, which are removed on drop.
 
 use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -161,6 +162,11 @@ impl Machine {
             self.dir.join(format!("{name}.out")),
             self.dir.join(format!("{name}.err")),
         );
+        // A first start prints its tokens only into a private file.
+        let mut private = File::options();
+        private.create(true).append(true).mode(0o600);
+        private.open(&out).unwrap();
+
         let line = format!(
             "{line} >>'{}' 2>>'{}' & echo $! >'{}'",
             out.display(),
