@@ -351,6 +351,8 @@ pub(crate) const RECORDS_READS_AT_ONCE: usize = 32;
 /// A request for the next change is answered without one after this time.
 pub const RECORDS_WAIT_MAX: Duration = Duration::from_secs(20);
 pub(crate) const RECORDS_WATCH_RETRY: Duration = Duration::from_millis(250);
+/// Join tokens that the deletion of a Node deletes in its transaction: those that expire last.
+pub(crate) const NODE_JOIN_TOKENS_MAX: usize = 32;
 /// Keys in one page of a listing without values.
 pub(crate) const STORE_KEYS_PAGE: i64 = 5000;
 

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
+use kontiki_auth::authentication::certificate::Certificate;
 use kontiki_auth::authentication::configuration::Anonymous;
+use kontiki_auth::authentication::lineage::Lineage;
 use kontiki_auth::authentication::provider::Provider;
 use kontiki_auth::authentication::token::Issuer;
 use kontiki_auth::authentication::user;
@@ -26,6 +28,7 @@ pub use kontiki_kinds::admission::configuration::Configuration as AdmissionConfi
 pub use kontiki_kinds::catalog::PodNetwork;
 use kontiki_kinds::catalog::{Ranges, User};
 use kontiki_rules::parts::Part;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -34,6 +37,7 @@ use crate::apiserver::api::{Api, Plugins};
 use crate::apiserver::audit::AuditLog;
 use crate::apiserver::authorizers::Chain;
 use crate::apiserver::bootstrap::Registration;
+pub use crate::apiserver::bootstrap::outdated_servers;
 use crate::apiserver::http::{Access, HttpServer, JoinConfig};
 use crate::apiserver::pace::Announcer;
 use crate::apiserver::token_webhook::TokenWebhookClient;
@@ -171,7 +175,8 @@ pub struct Running {
     client: kube::Client,
     clients: ClientFactory,
     http: HttpServer,
-    member: Option<u64>,
+    /// That of the latest certificate from [`Self::issue_own_admin`], until it is revoked.
+    own_admin: Mutex<Option<Lineage>>,
     tasks: Tasks,
 }
 
@@ -276,7 +281,7 @@ impl Startup {
             client: http.in_process_client(User::new("kontiki:embedder", groups)),
             clients,
             http,
-            member: config.member.as_ref().map(|member| member.id()),
+            own_admin: Mutex::new(None),
             tasks: self.tasks,
         })
     }
@@ -457,6 +462,7 @@ impl Startup {
             api,
             address,
             named: name.map(|name| format!("{name}:{}", address.port())),
+            member: member.map(|member| member.id()),
             connected_members: member.and_then(|member| member.connected_members()),
             withdrawn: CancellationToken::new(),
         };
@@ -477,9 +483,12 @@ impl Startup {
             ClientFactory::new(move |name| server.in_process_client(user::component(name)));
 
         let mut config = self.config.clone();
-        let revocations = http.revocations().clone();
-        config.controllers.signer =
-            Some(pki.signer_with_epochs(move |node| revocations.epoch(node)));
+        let nodes = http.revocations().clone();
+        let users = http.revocations().clone();
+        config.controllers.signer = Some(pki.signer_with_epochs(
+            move |node| nodes.node_epoch(node),
+            move |user| users.user_epoch(user),
+        ));
 
         let leading = run_while_leading(
             config,
@@ -559,10 +568,26 @@ impl Running {
     /// # Errors
     /// When the certificate cannot be signed.
     pub fn issue_own_admin(&self) -> Result<Identity, PkiError> {
-        self.member.map_or_else(
-            || self.pki.issue_admin(),
-            |member| self.pki.issue_member_admin(member),
-        )
+        let epoch = self.http.revocations().user_epoch(user::ADMINISTRATOR);
+        let identity = self
+            .pki
+            .issue_server_admin(self.registration.member, epoch)?;
+
+        let certificate = Certificate::from_pem(identity.cert_pem.as_bytes());
+        *self.own_admin.lock() = Some(certificate.ok_or(PkiError::Unreadable)?.lineage);
+        Ok(identity)
+    }
+
+    /// Waits until the latest certificate from [`Self::issue_own_admin`] or its user is revoked,
+    /// and reports that once. The member's removal does not count: it covers the next one too.
+    pub async fn own_admin_revoked(&self) {
+        let revocations = self.http.revocations();
+        let revoked = revocations.wait_for(|revoked| {
+            let mut own = self.own_admin.lock();
+            own.take_if(|own| revoked.check_lineage(own).is_err())
+                .is_some()
+        });
+        revoked.await;
     }
 
     /// Why this server cannot decrypt objects: one reason for each such resource that has been

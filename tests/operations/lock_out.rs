@@ -41,7 +41,8 @@ fn a_user_a_server_and_a_node_lose_their_access() {
     nobody_is_locked_out_of_a_cluster_that_was_not_meant(first);
     a_revoked_administrator_loses_the_api_and_the_nodes(first, second);
     an_outage_is_two_lines(first, second);
-    a_deleted_node_stops_its_pods_and_joins_again(first, second, &lines[1]);
+    a_server_replaces_its_revoked_kubeconfig(first);
+    a_deleted_node_stops_its_pods_and_needs_a_new_token(first, second, &lines[1]);
     a_removed_server_loses_its_kubeconfig(first, second, &lines[0]);
 }
 
@@ -153,7 +154,23 @@ fn an_outage_is_two_lines(server: &Machine, node: &Machine) {
     );
 }
 
-fn a_deleted_node_stops_its_pods_and_joins_again(server: &Machine, node: &Machine, join: &str) {
+fn a_server_replaces_its_revoked_kubeconfig(server: &Machine) {
+    server.succeed(&format!("cp {KUBECONFIG} copy"));
+    server.succeed("kontiki kubeconfig revoke --user kubernetes-admin");
+    server.kubectl("get --raw /version");
+
+    // The spare one is from the outage, so neither is listed.
+    for file in ["copy", "spare"] {
+        let line = format!("kubectl --kubeconfig {file} get --raw /version");
+        await_refusal(server, &line, "kubernetes-admin has been revoked");
+    }
+}
+
+fn a_deleted_node_stops_its_pods_and_needs_a_new_token(
+    server: &Machine,
+    node: &Machine,
+    join: &str,
+) {
     node.succeed("cp /var/lib/kontiki/node-agent/agent.kubeconfig old");
     server.kubectl("delete node second");
     wait_for("the agent to leave", TIMEOUT, || {
@@ -168,6 +185,13 @@ fn a_deleted_node_stops_its_pods_and_joins_again(server: &Machine, node: &Machin
         node.logged("agent")
     );
     node.spawn_agent(join);
+    wait_for("the agent to leave again", TIMEOUT, || {
+        let log = node.logged("agent");
+        let (_, refused) = log.split_once("ended with a deleted Node")?;
+        refused.contains("this node is locked out").then_some(())
+    });
+
+    node.spawn_agent(server.succeed("kontiki token create").trim());
     server.await_node("second");
     await_refusal(
         node,

@@ -8,6 +8,7 @@ pub mod certificate;
 pub mod configuration;
 mod jose;
 pub mod jwks;
+pub mod lineage;
 pub mod provider;
 pub mod revoked;
 pub mod token;

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use subtle::ConstantTimeEq as _;
 
 use crate::authentication::Credentials;
+use crate::authentication::lineage::Lineage;
 use crate::authentication::user::{AUTHENTICATED, BOOTSTRAP_PREFIX, BOOTSTRAPPERS};
 pub use crate::pki::pem::{Fingerprint, fingerprint, fingerprint_of_pem};
 
@@ -239,7 +240,8 @@ impl StoredToken {
 pub enum Refusal {
     /// One message for all cases, so that it does not reveal whether an id exists.
     #[error(
-        "invalid token: it was mistyped or revoked, or expired long ago; create another with `kontiki token create`"
+        "invalid token: it was mistyped or revoked, expired long ago, or ended with a deleted Node that had joined \
+         with it; create another with `kontiki token create`"
     )]
     Unknown,
     #[error("the token has expired; create another with `kontiki token create`")]
@@ -306,6 +308,7 @@ pub fn credentials(object: &Value, secret: &str, now: Timestamp) -> Option<Crede
         name: format!("{BOOTSTRAP_PREFIX}{}", field(object, "token-id")?),
         groups,
         token: None,
+        lineage: Lineage::NONE,
     })
 }
 

@@ -17,6 +17,11 @@ pub(crate) const POD_TOKEN_EXPIRATION_S: u64 = 3607;
 pub(crate) const POD_TOKEN_EXTENDED_S: u64 = 365 * 24 * 60 * 60;
 /// Accepted clock skew between servers when one verifies another's fresh token.
 pub const TOKEN_CLOCK_SKEW_S: u64 = 60;
+/// Users and ServiceAccounts behind a token, each of which has requested the next one's credential.
+/// A request that would exceed it gets 403.
+pub const LINEAGE_USERS_MAX: usize = 16;
+/// Certificates whose revocation ends a credential: the first of its lineage, and the latest.
+pub const LINEAGE_CERTIFICATES_MAX: usize = 8;
 /// Longest timeout that an authorization webhook may be given. Upstream's value.
 pub const AUTHORIZER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Tokens per key whose signatures are known to be valid. When there are more, all are verified

@@ -48,9 +48,9 @@ use self::node_verifier::NodeVerifier;
 pub use self::pem::fingerprints;
 pub use self::renewing::RenewingCertificate;
 use self::signer::{Epoch, Signer};
-use crate::authentication::certificate::Mark;
+use crate::authentication::certificate::{Mark, extensions};
 use crate::authentication::token::{KeyError, SigningKey};
-use crate::authentication::user::{MASTERS, NODES};
+use crate::authentication::user::{ADMINISTRATOR, MASTERS, NODES};
 use crate::authentication::{Authenticator, user};
 
 /// Cluster IP of `default/kubernetes`, the first of the default range.
@@ -273,34 +273,36 @@ impl ClusterPki {
 
     /// Signs certificates for controllers.
     pub fn signer(&self) -> Signer {
-        self.signer_with_epochs(|_| 0)
+        self.signer_with_epochs(|_| 0, |_| 0)
     }
 
-    /// Like [`Self::signer`], in a cluster whose Nodes may have been deleted. `current` looks up a
-    /// node's epoch.
+    /// Like [`Self::signer`], in a cluster that may have locked out nodes and users. The arguments
+    /// look up the current epochs of their names.
     pub fn signer_with_epochs(
         &self,
-        current: impl Fn(&str) -> u64 + Send + Sync + 'static,
+        node_epoch: impl Fn(&str) -> u64 + Send + Sync + 'static,
+        user_epoch: impl Fn(&str) -> u64 + Send + Sync + 'static,
     ) -> Signer {
         let ca = Arc::clone(&self.ca);
 
-        Signer::new(move |order| {
+        Signer::new(move |order, requester| {
             let mark = order.epoch.as_ref().map(|epoch| match epoch {
                 Epoch::Inherited(epoch) => Mark::Epoch(*epoch),
-                Epoch::Current { node } => Mark::Epoch(current(node)),
+                Epoch::Current { node } => Mark::Epoch(node_epoch(node)),
             });
-            ca.fill(order, mark).map_err(|error| error.to_string())
+
+            let request = requested::read(&order.request_pem).map_err(|error| error.to_string())?;
+            let holder = request.subject.common_name();
+            let lineage = requester.issued_to(holder, user_epoch(holder));
+
+            ca.fill(order, extensions(mark, &lineage))
+                .map_err(|error| error.to_string())
         })
     }
 
     /// An authenticator that uses these keys.
     pub fn authenticator(&self) -> Authenticator {
         Authenticator::new(self.signing_key())
-    }
-
-    /// CN=kubernetes-admin, O=system:masters.
-    pub fn issue_admin(&self) -> Result<Identity, PkiError> {
-        issue_client(&self.ca, "kubernetes-admin")
     }
 
     /// `CN=system:node:NAME, O=system:nodes`: client certificate of a node agent, also used by its
@@ -358,7 +360,7 @@ impl ClusterPki {
     pub fn admin_kubeconfig(&self, servers: &[String]) -> Result<String, PkiError> {
         Ok(kubeconfig(
             self.ca_pem(),
-            "kubernetes-admin",
+            ADMINISTRATOR,
             &self.issue_admin()?,
             servers,
         ))
@@ -392,7 +394,7 @@ impl ClusterPki {
     /// certificate renews itself.
     pub fn agent_client_tls(&self) -> Result<ClientConfig, PkiError> {
         let ca = self.ca.clone();
-        let identity = RenewingCertificate::new(move || issue_client(&ca, AGENT_CLIENT_NAME))?;
+        let identity = RenewingCertificate::new(move || issue_agent_client(&ca))?;
 
         let mut tls = kontiki_tls::client(of_servers(NodeVerifier(self.roots()?)), None);
         tls.client_auth_cert_resolver = identity;
@@ -496,11 +498,10 @@ fn issue_server(
     ca.issue(&subject)
 }
 
-/// An administrator's client certificate.
-fn issue_client(ca: &CertificateAuthority, name: &str) -> Result<Identity, PkiError> {
+fn issue_agent_client(ca: &CertificateAuthority) -> Result<Identity, PkiError> {
     let usages = &[ExtendedKeyUsagePurpose::ClientAuth];
     ca.issue(&Subject {
-        name,
+        name: AGENT_CLIENT_NAME,
         groups: &[MASTERS],
         usages,
         ..Subject::default()

@@ -10,6 +10,7 @@ use k8s_openapi::api::certificates::v1::{
 };
 use k8s_openapi::jiff::Timestamp;
 use kontiki_auth::authentication::certificate::EPOCH_EXTRA;
+use kontiki_auth::authentication::lineage::LINEAGE_EXTRA;
 use kontiki_auth::authentication::user::{BOOTSTRAP_PREFIX, NODE_PREFIX};
 use kontiki_auth::limits::CERTIFICATE_LIFETIME;
 use kontiki_auth::pki::signer::{CertificateOrder, Epoch};
@@ -233,6 +234,7 @@ fn sign(request: &CertificateSigningRequest, now: Timestamp) -> Plan {
             Plan::one(Action::Certify {
                 target,
                 order,
+                lineage: extra(spec, LINEAGE_EXTRA).map(str::to_owned),
                 patch: object::guarded(request, json!({"status": {}})),
             })
         }
@@ -253,21 +255,24 @@ fn sign(request: &CertificateSigningRequest, now: Timestamp) -> Plan {
     }
 }
 
-/// A node that renews its certificate stays in its epoch, so that it cannot outrun the deletion of
-/// its Node.
+/// A request with a node's certificate or a join token stays in the epoch in which it was made, so
+/// that it cannot outrun the deletion of the Node.
 fn epoch(spec: &CertificateSigningRequestSpec, subject: &Subject) -> Option<Epoch> {
     let node = subject.common_name.strip_prefix(NODE_PREFIX)?;
-    if spec.username.as_ref() != Some(&subject.common_name) {
-        return Some(Epoch::Current {
-            node: node.to_owned(),
-        });
-    }
+    let requester = spec.username.as_deref().unwrap_or_default();
+    let stated = extra(spec, EPOCH_EXTRA).and_then(|epoch| epoch.parse().ok());
 
-    let stated = spec
-        .extra
-        .as_ref()
-        .and_then(|extra| extra.get(EPOCH_EXTRA)?.first()?.parse().ok());
-    Some(Epoch::Inherited(stated.unwrap_or(0)))
+    Some(match stated {
+        _ if requester == subject.common_name => Epoch::Inherited(stated.unwrap_or(0)),
+        Some(epoch) if requester.starts_with(BOOTSTRAP_PREFIX) => Epoch::Inherited(epoch),
+        _ => Epoch::Current {
+            node: node.to_owned(),
+        },
+    })
+}
+
+fn extra<'a>(spec: &'a CertificateSigningRequestSpec, key: &str) -> Option<&'a str> {
+    spec.extra.as_ref()?.get(key)?.first().map(String::as_str)
 }
 
 fn with_condition(

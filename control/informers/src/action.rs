@@ -77,6 +77,8 @@ pub enum Action {
     Certify {
         target: Target,
         order: CertificateOrder,
+        /// The lineage of the requester, as the API server has recorded it.
+        lineage: Option<String>,
         patch: Value,
     },
     /// Requests a token of a ServiceAccount that is bound to a Secret, and adds it to a merge patch

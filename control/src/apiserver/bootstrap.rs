@@ -31,6 +31,7 @@ use kontiki_schema::typed::{self, core_v1, networking_v1, rbac_v1};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+pub use self::addresses::outdated_servers;
 pub(crate) use self::addresses::{Registration, SERVERS};
 use super::api::{Api, ObjectKey, WriteOptions, cache_key, core_kind};
 use crate::storage::Storage;

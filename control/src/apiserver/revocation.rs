@@ -1,8 +1,9 @@
-//! Each API server's copy of the [revoked certificates](kontiki_auth::authentication::revoked).
+//! Each API server's copy of the [revocations](kontiki_auth::authentication::revoked).
 //!
 //! It is loaded before the server listens, and follows the store by a watch. The [`records`] are no
 //! API objects, so no role can change them.
 
+pub(crate) mod joins;
 pub mod records;
 
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use kontiki_api::mvccpb::event::EventType;
 use kontiki_auth::authentication::certificate::Certificate;
+use kontiki_auth::authentication::lineage::Lineage;
 use kontiki_auth::authentication::revoked::Revoked;
 use kontiki_schema::status::ApiError;
 use tokio::sync::watch;
@@ -96,8 +98,30 @@ impl Revocations {
     }
 
     /// The current epoch of a node's name, as far as this server has heard.
-    pub(crate) fn epoch(&self, node: &str) -> u64 {
-        self.0.borrow().epoch(node)
+    pub(crate) fn node_epoch(&self, node: &str) -> u64 {
+        self.0.borrow().node_epoch(node)
+    }
+
+    /// The same for a user's name.
+    pub(crate) fn user_epoch(&self, user: &str) -> u64 {
+        self.0.borrow().user_epoch(user)
+    }
+
+    /// # Errors
+    /// 401 if a certificate or a user behind the credential has been revoked.
+    pub(crate) fn check_lineage(&self, lineage: &Lineage) -> Result<(), ApiError> {
+        self.0.borrow().check_lineage(lineage)
+    }
+
+    /// See [`Revoked::check_foreign_token`].
+    pub(crate) fn check_foreign_token(&self, user: &str, token: &str) -> Result<Lineage, ApiError> {
+        self.0.borrow().check_foreign_token(user, token)
+    }
+
+    /// Waits until the revocations satisfy `condition`.
+    pub(crate) async fn wait_for(&self, condition: impl FnMut(&Revoked) -> bool) {
+        // It cannot fail, since the sender is ours.
+        let _ = self.0.subscribe().wait_for(condition).await;
     }
 
     /// TLS checks the expiry too, but a connection or a resumed session may outlive it.
@@ -119,14 +143,10 @@ impl Revocations {
     /// Waits until a valid certificate is revoked or expires. One that is invalid already has
     /// nothing open, and its holder is to learn why.
     pub(crate) async fn ended(&self, certificate: &Certificate) {
-        let mut changes = self.0.subscribe();
         let revoked = async {
-            // Neither fails, since the sender is ours.
-            let _ = changes
-                .wait_for(|revoked| revoked.check(certificate).is_ok())
+            self.wait_for(|revoked| revoked.check(certificate).is_ok())
                 .await;
-            let _ = changes
-                .wait_for(|revoked| revoked.check(certificate).is_err())
+            self.wait_for(|revoked| revoked.check(certificate).is_err())
                 .await;
         };
 

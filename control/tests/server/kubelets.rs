@@ -72,37 +72,10 @@ impl Api {
 
     /// Asks for a certificate of this node. Only serving certificates get an administrator's
     /// approval.
-    async fn request(&self, asker: &Client, node: &str, (signer, usage): (&str, &str)) -> Identity {
-        let (key, is_serving) = (
-            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
-            signer == SERVING.0,
-        );
-        let mut params =
-            CertificateParams::new(Vec::from_iter(is_serving.then(|| "machine".to_owned())))
-                .unwrap();
-        params.distinguished_name = DistinguishedName::new();
-        params
-            .distinguished_name
-            .push(DnType::OrganizationName, "system:nodes");
-        params
-            .distinguished_name
-            .push(DnType::CommonName, format!("system:node:{node}"));
-
-        let request = ByteString(
-            params
-                .serialize_request(&key)
-                .unwrap()
-                .pem()
-                .unwrap()
-                .into(),
-        );
-        let spec = json!({"signerName": signer, "usages": ["digital signature", usage], "request": request});
-        let created = create(
-            asker,
-            REQUESTS,
-            json!({"metadata": {"generateName": "csr-"}, "spec": spec}),
-        )
-        .await;
+    async fn request(&self, asker: &Client, node: &str, purpose: (&str, &str)) -> Identity {
+        let is_serving = purpose == SERVING;
+        let (key, request) = signing_request(node, purpose);
+        let created = create(asker, REQUESTS, request).await;
         let path = format!(
             "{REQUESTS}/{}",
             created["metadata"]["name"].as_str().unwrap()
@@ -132,6 +105,28 @@ impl Api {
     }
 }
 
+fn signing_request(node: &str, (signer, usage): (&str, &str)) -> (KeyPair, Value) {
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let names = Vec::from_iter((signer == SERVING.0).then(|| "machine".to_owned()));
+    let mut params = CertificateParams::new(names).unwrap();
+    params.distinguished_name = DistinguishedName::new();
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, "system:nodes");
+    params
+        .distinguished_name
+        .push(DnType::CommonName, format!("system:node:{node}"));
+
+    let pem = params.serialize_request(&key).unwrap().pem().unwrap();
+    let request = ByteString(pem.into());
+    let spec =
+        json!({"signerName": signer, "usages": ["digital signature", usage], "request": request});
+    (
+        key,
+        json!({"metadata": {"generateName": "csr-"}, "spec": spec}),
+    )
+}
+
 async fn code(client: &Client, path: &str) -> Option<u16> {
     let request = http::Request::get(path)
         .body(kube::client::Body::empty())
@@ -140,7 +135,7 @@ async fn code(client: &Client, path: &str) -> Option<u16> {
 }
 
 #[tokio::test]
-async fn a_kubelet_joins_with_a_token_renews_and_rejoins_after_its_deletion() {
+async fn a_kubelet_joins_with_a_token_renews_and_needs_a_new_token_after_its_deletion() {
     let api = Api::start().await;
     let token = JoinToken::create([0; 32], &mut rand::rng());
     create(&api.admin, SECRETS, token.object(Role::Agent, None, "")).await;
@@ -152,8 +147,11 @@ async fn a_kubelet_joins_with_a_token_renews_and_rejoins_after_its_deletion() {
     assert_eq!(code(&joiner, "/api/v1/nodes").await, Some(403));
 
     for _ in 0..2 {
+        let newer = JoinToken::create([0; 32], &mut rand::rng());
+        create(&api.admin, SECRETS, newer.object(Role::Agent, None, "")).await;
+        let kubelet = api.with_token(newer.bootstrap());
         let first = api
-            .with_certificate(&api.request(&joiner, "n", CLIENT).await)
+            .with_certificate(&api.request(&kubelet, "n", CLIENT).await)
             .await;
         create(&first, "/api/v1/nodes", json!({"metadata": {"name": "n"}})).await;
         let renewed = api
@@ -168,6 +166,13 @@ async fn a_kubelet_joins_with_a_token_renews_and_rejoins_after_its_deletion() {
             })
             .await;
         }
+
+        let (code, status) = call(&kubelet, "POST", REQUESTS, signing_request("n", CLIENT).1).await;
+        assert_eq!(code, 403);
+        assert!(
+            status.to_string().contains("the Node n was deleted after"),
+            "{status}"
+        );
     }
 
     assert_eq!(

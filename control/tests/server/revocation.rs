@@ -1,8 +1,12 @@
 //! Revoked certificates lose their access, also on a server that learns of it from the store.
 
+mod joins;
+mod users;
+
 use std::time::Duration;
 
 use kontiki_auth::authentication::certificate::Certificate;
+use kontiki_auth::authentication::revoked::Target;
 use kontiki_auth::pki;
 use kontiki_control::apiserver::revocation::records;
 use kontiki_eventually::eventually;
@@ -27,7 +31,9 @@ async fn refusal(client: &Client) -> Option<String> {
 async fn node_client(world: &World, server: usize) -> Client {
     let (keys, epoch) = (
         world.servers[0].pki(),
-        records::epoch(&world.storage(), "n").await.unwrap(),
+        records::epoch(&world.storage(), &Target::Node("n".into()))
+            .await
+            .unwrap(),
     );
     let identity = keys.issue_node("n", &[], epoch, None).unwrap();
     client(&pki::agent_kubeconfig(
@@ -114,7 +120,12 @@ async fn a_revocation_covers_one_certificate_and_is_kept_until_that_expires() {
     let (keys, storage) = (world.servers[0].pki(), world.storage());
     let issue = async |lifetime_s| {
         let identity = keys
-            .issue_user("ann", &["dev", "ops"], Duration::from_secs(lifetime_s))
+            .issue_user(
+                "ann",
+                &["dev", "ops"],
+                Some(0),
+                Some(Duration::from_secs(lifetime_s)),
+            )
             .unwrap();
         let certificate = Certificate::from_pem(identity.cert_pem.as_bytes()).unwrap();
         records::register(&storage, &certificate).await.unwrap();

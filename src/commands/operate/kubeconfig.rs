@@ -31,7 +31,8 @@ pub struct Arguments {
 enum Command {
     /// List the kubeconfigs that this command has created.
     List(store::Cluster),
-    /// End the access of kubeconfigs at once, on all servers and nodes.
+    /// End the access of kubeconfigs or a user at once, on all servers and nodes, with the tokens
+    /// and certificates that they have requested.
     Revoke {
         #[command(flatten)]
         which: revoke::Arguments,

@@ -185,7 +185,7 @@ pub fn write_kubeconfig(control: &Running, path: &Path) -> Result<SystemTime> {
     Ok(pki::renewal_time(&identity.cert_pem)?)
 }
 
-/// Renews the administrator's kubeconfig whenever it is due, or the CAs change.
+/// Renews the administrator's kubeconfig whenever it is due or revoked, or the CAs change.
 pub async fn keep_kubeconfig(control: &Running, path: &Path, mut due: SystemTime) {
     let mut authorities = control.pki().ca_changes();
     if pki::fingerprints(control.pki().ca_pem()).len() > 1 {
@@ -199,6 +199,7 @@ pub async fn keep_kubeconfig(control: &Running, path: &Path, mut due: SystemTime
         });
         tokio::select! {
             () = renewing => return,
+            () = control.own_admin_revoked() => due = SystemTime::UNIX_EPOCH,
             Ok(()) = authorities.changed() => due = SystemTime::UNIX_EPOCH,
         }
     }

@@ -259,13 +259,16 @@ fn flatten(value: &Value, path: String, all: &mut BTreeMap<String, String>) {
     }
 }
 
-/// Every stored object has these, with values that depend on time and chance.
+/// Every stored object has these, with values that depend on time and chance. A signing request
+/// also names the certificate of the test's client.
 fn is_volatile(path: &str, key: &str) -> bool {
-    path == "metadata"
-        && matches!(
-            key,
+    matches!(
+        (path, key),
+        (
+            "metadata",
             "uid" | "resourceVersion" | "creationTimestamp" | "managedFields"
-        )
+        ) | ("spec.extra", "kontiki/lineage")
+    )
 }
 
 fn scalar(path: &str, value: &Value) -> String {

@@ -14,6 +14,7 @@ use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 
 use super::certificate::Certificate;
+use super::lineage::Lineage;
 use super::token::{BoundKind, Claims, Issuer, RequiredObject, SigningKey, legacy};
 use super::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, service_account};
 use crate::limits;
@@ -32,6 +33,8 @@ pub struct Credentials {
     pub groups: Vec<String>,
     /// The claims, if the credential is a token.
     pub token: Option<Claims>,
+    /// It includes the holder, and passes to the credentials that the holder requests.
+    pub lineage: Lineage,
 }
 
 impl Credentials {
@@ -39,7 +42,12 @@ impl Credentials {
     /// names no user.
     pub fn of_certificate(certificate: Option<&Certificate>) -> Result<Self, ApiError> {
         let named = certificate.filter(|certificate| !certificate.user.is_empty());
-        let Certificate { user, groups, .. } = named.ok_or_else(ApiError::unauthorized)?;
+        let Certificate {
+            user,
+            groups,
+            lineage,
+            ..
+        } = named.ok_or_else(ApiError::unauthorized)?;
 
         let groups = groups
             .iter()
@@ -50,6 +58,7 @@ impl Credentials {
             name: user.clone(),
             groups,
             token: None,
+            lineage: lineage.clone(),
         })
     }
 
@@ -153,6 +162,7 @@ impl Authenticator {
                 name: ANONYMOUS.to_owned(),
                 groups: vec![UNAUTHENTICATED.to_owned()],
                 token: None,
+                lineage: Lineage::NONE,
             }),
         }
     }
@@ -162,6 +172,7 @@ impl Authenticator {
         let claims = self.signing_key.verify(token, now_s)?;
         let User { name, groups, .. } = service_account(&claims.namespace, &claims.service_account);
         Ok(Credentials {
+            lineage: claims.lineage.clone().with_user(&name, 0),
             name,
             groups,
             token: Some(claims),
@@ -336,11 +347,13 @@ mod tests {
             }),
             id: "7".to_owned(),
             node_uid: "node-1".to_owned(),
+            lineage: Lineage::NONE,
         };
         let credentials = Credentials {
             name: "robot".to_owned(),
             groups: Vec::new(),
             token: Some(claims),
+            lineage: Lineage::NONE,
         };
         // 2026-01-01T00:10:00Z
         let user = credentials.user(1_767_226_200, |resource, namespace, name| {

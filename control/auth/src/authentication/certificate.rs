@@ -11,6 +11,7 @@ use rustls_pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
 use yasna::models::ObjectIdentifier;
 
+use super::lineage::Lineage;
 use super::user;
 
 /// The extension that holds a [`Mark`]. The arc is the one below which anyone may derive an OID
@@ -18,6 +19,11 @@ use super::user;
 /// and names, but cannot ask for an extension.
 const MARK_OID: [u64; 14] = [
     1, 2, 840, 113_556, 1, 8000, 2554, 41_207, 9318, 52_644, 18_731, 38_902, 7_310_457, 1,
+];
+
+/// The extension that holds a [`Lineage`].
+const LINEAGE_OID: [u64; 14] = [
+    1, 2, 840, 113_556, 1, 8000, 2554, 41_207, 9318, 52_644, 18_731, 38_902, 7_310_457, 2,
 ];
 
 /// The key in a node's `extra` that has the epoch of its certificate, unless that is 0. Its
@@ -35,20 +41,34 @@ pub enum Mark {
     Member(u64),
 }
 
+/// The extensions by which a new certificate can be revoked.
+pub(crate) fn extensions(mark: Option<Mark>, lineage: &Lineage) -> Vec<CustomExtension> {
+    let mark = mark.map(|mark| extension(&MARK_OID, &mark.encode()));
+    let lineage = (!lineage.is_empty()).then(|| extension(&LINEAGE_OID, &lineage.encode()));
+    mark.into_iter().chain(lineage).collect()
+}
+
+fn extension(oid: &[u64], text: &str) -> CustomExtension {
+    let content = yasna::construct_der(|writer| writer.write_utf8string(text));
+    CustomExtension::from_oid_content(oid, content)
+}
+
+fn extension_text(certificate: &x509::Certificate<'_>, oid: &[u64]) -> Option<String> {
+    let oid = ObjectIdentifier::from_slice(oid);
+    let oid = yasna::construct_der(|writer| writer.write_oid(&oid));
+    let content = certificate.extension(&oid)?;
+    yasna::parse_der(content, |reader| reader.read_utf8string()).ok()
+}
+
 impl Mark {
-    pub fn extension(self) -> CustomExtension {
-        let text = match self {
+    fn encode(self) -> String {
+        match self {
             Self::Epoch(epoch) => format!("epoch={epoch}"),
             Self::Member(id) => format!("member={id}"),
-        };
-        CustomExtension::from_oid_content(
-            &MARK_OID,
-            yasna::construct_der(|writer| writer.write_utf8string(&text)),
-        )
+        }
     }
 
-    fn from_der(der: &[u8]) -> Option<Self> {
-        let text = yasna::parse_der(der, |reader| reader.read_utf8string()).ok()?;
+    fn decode(text: &str) -> Option<Self> {
         match text.split_once('=')? {
             ("epoch", epoch) => epoch.parse().ok().map(Self::Epoch),
             ("member", id) => id.parse().ok().map(Self::Member),
@@ -69,6 +89,9 @@ pub struct Certificate {
     pub expires_s: u64,
     /// Older releases set none.
     pub mark: Option<Mark>,
+    /// It includes the certificate and its user, unless that is a node. What a node requests ends
+    /// with its pods or its Node.
+    pub lineage: Lineage,
 }
 
 impl Certificate {
@@ -87,14 +110,21 @@ impl Certificate {
         }
         let User { name, groups } = user.unwrap_or_default();
 
-        let mark_oid = ObjectIdentifier::from_slice(&MARK_OID);
-        let mark_oid = yasna::construct_der(|writer| writer.write_oid(&mark_oid));
+        let mark = extension_text(&certificate, &MARK_OID).and_then(|text| Mark::decode(&text));
+        let mut lineage = extension_text(&certificate, &LINEAGE_OID)
+            .and_then(|text| Lineage::decode(&text))
+            .unwrap_or_default();
+        if !name.starts_with(user::NODE_PREFIX) {
+            lineage = lineage.with_user(&name, 0).with_certificate(&id);
+        }
+
         Some(Self {
             id,
             user: name,
             groups,
             expires_s: u64::try_from(certificate.not_after_s).unwrap_or(0),
-            mark: certificate.extension(&mark_oid).and_then(Mark::from_der),
+            mark,
+            lineage,
         })
     }
 

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use self::key_pair::Pair;
 use super::jose::{ClaimsSet, KubernetesClaim, ObjectClaim};
+use super::lineage::Lineage;
 use crate::limits;
 
 /// The default issuer of tokens, and the API server's default audience.
@@ -187,6 +188,7 @@ pub struct TokenRequest {
     pub bound: Option<BoundObject>,
     /// The node of a bound pod. Its deletion does not invalidate the token.
     pub node: Option<BoundObject>,
+    pub lineage: Lineage,
 }
 
 impl TokenRequest {
@@ -231,6 +233,7 @@ pub struct Claims {
     pub id: String,
     /// The uid of the bound node, or of the bound pod's node. It is empty if unknown.
     pub node_uid: String,
+    pub lineage: Lineage,
 }
 
 /// An object that must exist for a token to be valid.
@@ -277,6 +280,12 @@ struct Payload {
     /// Absent before Kubernetes 1.30.
     #[serde(default)]
     jti: String,
+    #[serde(
+        rename = "kontiki/lineage",
+        default,
+        skip_serializing_if = "Lineage::is_empty"
+    )]
+    lineage: Lineage,
     #[serde(rename = "kubernetes.io")]
     kubernetes: Value,
     nbf: u64,
@@ -342,6 +351,7 @@ impl SigningKey {
             expiration_s,
             bound,
             node,
+            lineage,
         } = request;
 
         let mut kubernetes = json!({
@@ -371,6 +381,7 @@ impl SigningKey {
             iat: now_s,
             iss: issuer.urls[0].clone(),
             jti: id.to_owned(),
+            lineage: lineage.clone(),
             kubernetes,
             nbf: now_s,
             sub: format!("system:serviceaccount:{namespace}:{service_account}"),
@@ -426,6 +437,7 @@ impl SigningKey {
             bound,
             id: payload.jti,
             node_uid: about.node().uid().to_owned(),
+            lineage: payload.lineage,
         };
 
         let names_account = !claims.namespace.is_empty() && !claims.service_account.is_empty();
@@ -477,6 +489,7 @@ mod tests {
                 name: "n".to_owned(),
                 uid: "n-uid".to_owned(),
             }),
+            lineage: Lineage::NONE,
         }
     }
 

@@ -10,6 +10,7 @@ use kontiki_schema::typed::core_v1;
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
 
+use super::lineage::Lineage;
 use super::token::{BoundKind, BoundObject, Issuer, SigningKey, TokenRequest};
 use crate::limits;
 
@@ -21,6 +22,8 @@ pub struct Subject<'a> {
     pub uid: &'a str,
     /// Name and uid of the node of the pod to which the token is bound.
     pub node: Option<(&'a str, &'a str)>,
+    /// That of the new token.
+    pub lineage: &'a Lineage,
 }
 
 /// A TokenRequest as it is answered.
@@ -88,7 +91,8 @@ pub fn with_audiences_of(issuer: &Issuer, request: &Value) -> Value {
 /// `id` is a fresh UUID.
 ///
 /// # Errors
-/// 422 for too short or long an expiry, 400 for a malformed spec, 400 or 409 for an invalid reference.
+/// 422 for too short or long an expiry, 400 for a malformed spec, 400 or 409 for an invalid
+/// reference, 403 for too long a lineage.
 pub fn respond(
     key: &SigningKey,
     body: &Value,
@@ -98,6 +102,7 @@ pub fn respond(
     id: &str,
 ) -> Result<Value, ApiError> {
     check_uid(body, subject)?;
+    check_lineage(subject.lineage)?;
 
     let spec = authentication_v1::TokenRequest::of(body).spec();
     // Ignoring a field of the wrong type would lift the restriction that it asks for.
@@ -124,6 +129,7 @@ pub fn respond(
         node: subject
             .node
             .map(|(name, uid)| BoundObject::new(BoundKind::Node, name, uid)),
+        lineage: subject.lineage.clone(),
     };
     let (token, expires_s) = key.mint(&request, now_s, id)?;
 
@@ -147,6 +153,19 @@ pub fn respond(
             expiration_timestamp: rfc3339(expires_s)?,
         },
     }))
+}
+
+/// Dropping a name instead would let its holder escape a revocation.
+fn check_lineage(lineage: &Lineage) -> Result<(), ApiError> {
+    if lineage.user_count() <= limits::LINEAGE_USERS_MAX {
+        return Ok(());
+    }
+
+    let why = format!(
+        "this credential comes from a chain of more than {} accounts: request the token with an earlier one",
+        limits::LINEAGE_USERS_MAX
+    );
+    Err(ApiError::new(403, "Forbidden", why))
 }
 
 fn check_expiration(wanted_s: i64) -> Result<u64, ApiError> {
@@ -275,6 +294,7 @@ mod tests {
         name: "robot",
         uid: "u",
         node: None,
+        lineage: &Lineage::NONE,
     };
 
     fn answer(spec: &Value, bound_uid: Option<&str>) -> Result<Value, ApiError> {
@@ -292,6 +312,16 @@ mod tests {
             1_767_225_600,
             "id",
         )
+    }
+
+    #[test]
+    fn a_chain_of_accounts_has_a_limit() {
+        let chain = |length: usize| {
+            let add = |lineage: Lineage, at: usize| lineage.with_user(&at.to_string(), 0);
+            check_lineage(&(0..length).fold(Lineage::NONE, add)).map_err(|error| error.code)
+        };
+        assert_eq!(chain(limits::LINEAGE_USERS_MAX), Ok(()));
+        assert_eq!(chain(limits::LINEAGE_USERS_MAX + 1), Err(403));
     }
 
     #[test]

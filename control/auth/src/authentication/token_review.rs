@@ -56,6 +56,7 @@ fn requested(spec: &Value) -> Option<Vec<&str>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::authentication::lineage::Lineage;
     use crate::authentication::token::Claims;
     use crate::authorization::testing::user;
 
@@ -70,11 +71,13 @@ mod tests {
             bound: None,
             id: String::new(),
             node_uid: String::new(),
+            lineage: Lineage::NONE,
         };
         let credentials = Credentials {
             name: "robot".to_owned(),
             groups: Vec::new(),
             token: Some(claims),
+            lineage: Lineage::NONE,
         };
         let status = |spec: Value, objects_exist: bool| {
             super::status(

@@ -7,6 +7,8 @@ use kontiki_kinds::catalog::User;
 pub const ANONYMOUS: &str = "system:anonymous";
 /// The API server itself.
 pub const APISERVER: &str = "system:apiserver";
+/// The user of `admin.kubeconfig`.
+pub const ADMINISTRATOR: &str = "kubernetes-admin";
 /// Group of requests without credentials.
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// Group of all authenticated users.

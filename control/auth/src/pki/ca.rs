@@ -12,15 +12,14 @@ use std::time::{Duration, SystemTime};
 use kontiki_tls::x509;
 use parking_lot::RwLock;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    BasicConstraints, CertificateParams, CustomExtension, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
 };
 use serde::{Deserialize, Serialize};
 
 use super::requested::RequestedKey;
 use super::signer::CertificateOrder;
 use super::{Identity, PkiError, pem, requested};
-use crate::authentication::certificate::Mark;
 use crate::limits::{CA_LIFETIME, CERTIFICATE_BACKDATING_MAX};
 
 /// 1 January 2026 in Unix time. A clock that shows less has not been set.
@@ -169,12 +168,12 @@ impl CertificateAuthority {
     pub(super) fn fill(
         &self,
         order: &CertificateOrder,
-        mark: Option<Mark>,
+        extensions: Vec<CustomExtension>,
     ) -> Result<String, PkiError> {
         let current = self.current.read().clone();
         requested::sign(
             order,
-            mark,
+            extensions,
             &current.cert_pem,
             &current.issuer,
             SystemTime::now(),

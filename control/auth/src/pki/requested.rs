@@ -5,14 +5,13 @@ use std::time::{Duration, SystemTime};
 
 use kontiki_tls::x509::{AlternativeNames, Certificate, KeyType, PublicKey, Request, Subject};
 use rcgen::{
-    CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PublicKeyData, SanType, SignatureAlgorithm, SigningKey as _,
+    CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData, SanType, SignatureAlgorithm, SigningKey as _,
 };
 
 use super::PkiError;
 use super::ca::expiry;
 use super::signer::{CertificateOrder, Usage};
-use crate::authentication::certificate::Mark;
 
 /// A certificate is backdated by this much, for clocks that are behind.
 const BACKDATING: Duration = Duration::from_secs(5 * 60);
@@ -22,7 +21,7 @@ const SHORT_LIFETIME: Duration = Duration::from_secs(8 * 60 * 60);
 /// Signs a certificate, without the CA's own in the chain.
 pub(super) fn sign(
     order: &CertificateOrder,
-    mark: Option<Mark>,
+    extensions: Vec<CustomExtension>,
     ca_pem: &str,
     issuer: &Issuer<'_, KeyPair>,
     now: SystemTime,
@@ -40,7 +39,7 @@ pub(super) fn sign(
     params.not_after = ends.min(expiry(ca_pem)?).into();
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
-    params.custom_extensions.extend(mark.map(Mark::extension));
+    params.custom_extensions = extensions;
     params.subject_alt_names = alternative_names(request.names)?;
 
     for usage in &order.usages {
@@ -105,7 +104,7 @@ impl PublicKeyData for RequestedKey {
     }
 }
 
-fn read(request_pem: &[u8]) -> Result<Request, rcgen::Error> {
+pub(super) fn read(request_pem: &[u8]) -> Result<Request, rcgen::Error> {
     Request::from_pem(request_pem).map_err(|error| rcgen::Error::X509(error.to_string()))
 }
 

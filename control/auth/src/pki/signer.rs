@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 pub use kontiki_rules::certificates::{CertificateOrder, Epoch, Usage};
 
+use crate::authentication::lineage::Lineage;
+
 /// Returns a certificate as PEM, or why the request cannot be signed.
-type Sign = dyn Fn(&CertificateOrder) -> Result<String, String> + Send + Sync;
+type Sign = dyn Fn(&CertificateOrder, Lineage) -> Result<String, String> + Send + Sync;
 
 /// Signs certificates with the cluster's CA.
 #[derive(Clone)]
@@ -14,13 +16,14 @@ pub struct Signer(Arc<Sign>);
 
 impl Signer {
     pub fn new(
-        sign: impl Fn(&CertificateOrder) -> Result<String, String> + Send + Sync + 'static,
+        sign: impl Fn(&CertificateOrder, Lineage) -> Result<String, String> + Send + Sync + 'static,
     ) -> Self {
         Self(Arc::new(sign))
     }
 
-    pub fn sign(&self, order: &CertificateOrder) -> Result<String, String> {
-        (self.0)(order)
+    /// The certificate inherits the lineage of its `requester`.
+    pub fn sign(&self, order: &CertificateOrder, requester: Lineage) -> Result<String, String> {
+        (self.0)(order, requester)
     }
 }
 

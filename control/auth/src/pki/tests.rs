@@ -18,6 +18,7 @@ use tonic::body::Body;
 use tonic::codegen::Bytes;
 
 use super::*;
+use crate::authentication::lineage::Lineage;
 use crate::limits::CERTIFICATE_LIFETIME;
 use crate::pki::ca::CaKeyPair;
 use crate::pki::signer::{CertificateOrder, Usage};
@@ -475,7 +476,7 @@ async fn requested_certificates_keep_all_groups_of_the_subject() {
         epoch: None,
     };
     let identity = Identity {
-        cert_pem: pki.signer().sign(&order).unwrap(),
+        cert_pem: pki.signer().sign(&order, Lineage::NONE).unwrap(),
         key_pem: key.serialize_pem(),
     };
     let connection = handshake(
@@ -505,7 +506,7 @@ async fn requested_certificates_keep_all_groups_of_the_subject() {
     let mut forged = order;
     let end = forged.request_pem.len() - 60;
     forged.request_pem[end] ^= 1;
-    assert_refused(pki.signer().sign(&forged), "X.509");
+    assert_refused(pki.signer().sign(&forged, Lineage::NONE), "X.509");
 }
 
 /// The keys after each step of a rotation, and before the first.

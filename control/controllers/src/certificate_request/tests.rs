@@ -229,7 +229,11 @@ fn a_node_renews_within_its_epoch() {
         Epoch::Inherited(7)
     );
     assert_eq!(
-        epoch(json!({"username": "system:bootstrap:abcdef"})),
+        epoch(json!({"username": "system:bootstrap:abcdef", "extra": {EPOCH_EXTRA: ["7"]}})),
+        Epoch::Inherited(7)
+    );
+    assert_eq!(
+        epoch(json!({"username": "admin", "extra": {EPOCH_EXTRA: ["7"]}})),
         Epoch::Current {
             node: "a".to_owned()
         }

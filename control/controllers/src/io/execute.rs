@@ -10,6 +10,7 @@ use http::Method;
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
+use kontiki_auth::authentication::lineage::Lineage;
 use kontiki_auth::limits::TOKEN_EXPIRATION_S_MAX;
 use kontiki_auth::pki::signer::{CertificateOrder, Signer};
 use kontiki_connections::semaphores::Semaphores;
@@ -266,9 +267,10 @@ impl Executor {
             Action::Certify {
                 target,
                 order,
+                lineage,
                 patch,
             } => {
-                let patch = self.certify(&order, patch)?;
+                let patch = self.certify(&order, lineage.as_deref(), patch)?;
                 let path = format!("{}/status", target.path());
                 let response = self
                     .write(Method::PATCH, &path, Some(&patch), MERGE_PATCH)
@@ -360,7 +362,12 @@ impl Executor {
         Ok(written(target, response))
     }
 
-    fn certify(&self, order: &CertificateOrder, mut patch: Value) -> Result<Value, Failure> {
+    fn certify(
+        &self,
+        order: &CertificateOrder,
+        lineage: Option<&str>,
+        mut patch: Value,
+    ) -> Result<Value, Failure> {
         let signer = self
             .signer
             .as_ref()
@@ -370,7 +377,8 @@ impl Executor {
             reason: "Invalid".into(),
             message,
         };
-        let certificate = STANDARD.encode(signer.sign(order).map_err(refused)?);
+        let requester = lineage.and_then(Lineage::decode).unwrap_or_default();
+        let certificate = STANDARD.encode(signer.sign(order, requester).map_err(refused)?);
 
         let mut request = certificates_v1::CertificateSigningRequest::edit(&mut patch);
         request.status().create().certificate().set(certificate);

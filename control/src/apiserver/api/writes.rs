@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use kontiki_auth::join_token;
 use kontiki_kinds::admission::{Attributes, AuditAnnotations, Operation, Warnings};
 use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_kinds::catalog::{Context, Kind, Target, User};
@@ -21,12 +22,12 @@ use super::recorder::Transaction;
 use super::repair::{Stage, merge_owners};
 use super::unreadable::Deletable;
 use super::{Api, ObjectKey};
-use crate::apiserver::revocation::records;
+use crate::apiserver::revocation::{joins, records};
 use crate::history::Restoration;
 use crate::known::CoreResource;
 use crate::object::at_revision;
-use crate::storage::Written;
 use crate::storage::encryption::Sealed;
+use crate::storage::{Precondition, Written};
 use crate::{clock, limits};
 
 /// Who writes, and how.
@@ -427,18 +428,17 @@ impl Api {
         Ok(self.if_written(key, last, &written))
     }
 
-    /// Removes an object from the store. The certificates of a Node are revoked in the same
-    /// transaction.
+    /// Removes an object from the store. A node is locked out in the same transaction.
     async fn remove(
         &self,
         key: ObjectKey<'_>,
         base: &Base,
         options: &WriteOptions,
     ) -> Result<Written, ApiError> {
-        let mut preconditions = Vec::new();
-        if CoreResource::of(key.kind) == Some(CoreResource::Nodes) {
-            preconditions.push(records::end_epoch(&self.inner.storage, key.name).await?);
-        }
+        let preconditions = match CoreResource::of(key.kind) {
+            Some(CoreResource::Nodes) => self.lock_out(key.name).await?,
+            _ => Vec::new(),
+        };
 
         let transaction = Transaction {
             key,
@@ -449,6 +449,21 @@ impl Api {
             preconditions,
         };
         self.inner.journal.transact(transaction).await
+    }
+
+    /// The writes that revoke a node's certificates, and delete its [join tokens](joins). They
+    /// bypass finalizers and the history, so that neither keeps a token.
+    async fn lock_out(&self, node_name: &str) -> Result<Vec<Precondition>, ApiError> {
+        let storage = &self.inner.storage;
+        let mut writes = vec![records::end_epoch(storage, node_name).await?];
+
+        for join in joins::of_node(storage, node_name).await? {
+            let name = join_token::object_name(&join.token_id);
+            let secret = ObjectKey::core("secrets", Some(join_token::NAMESPACE), &name);
+            let keys = [secret.storage_key().into(), join.key];
+            writes.extend(keys.map(|key| Precondition::Delete { key }));
+        }
+        Ok(writes)
     }
 
     /// Stores an object that is marked for deletion. It needs no quota, and takes no addresses.

@@ -4,6 +4,7 @@
 //! servers. They agree on the result, so it does not matter who writes last.
 
 mod liveness;
+mod outdated;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,6 +18,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub use self::outdated::outdated_servers;
 use super::{create_if_absent, create_kubernetes_service, system};
 use crate::apiserver::api::{Api, ObjectKey, WriteOptions, core_kind};
 use crate::{limits, polling};
@@ -37,6 +39,8 @@ pub(crate) struct Registration {
     pub address: SocketAddr,
     /// A host and a port for node agents, beside the address.
     pub named: Option<String>,
+    /// The ID of the member that runs in this process.
+    pub member: Option<u64>,
     /// Of the store, if a member runs in this process.
     pub connected_members: Option<watch::Receiver<Option<usize>>>,
     pub withdrawn: CancellationToken,
@@ -74,18 +78,31 @@ impl Registration {
     /// `published` is the state in which the endpoints were last made right.
     async fn renew(&self, published: &mut Option<Observed>) -> Result<(), ApiError> {
         let storage = self.api.storage();
+        // An entry that is there at the start may be that of another release.
+        let is_first = published.is_none();
         for address in std::iter::once(self.address.to_string()).chain(self.named.clone()) {
             let own = format!("{SERVERS}{address}");
             // Renewing the lease needs no write, so an idle cluster leaves its disks alone.
-            if storage.keep_alive(own.clone()).await? {
+            if !is_first && storage.keep_alive(own.clone()).await? {
                 continue;
             }
 
             let (present, _) = storage.get(own.clone()).await?;
             let expected = present.map_or(0, |stored| stored.mod_revision);
+            let is_named = self.named.as_ref() == Some(&address);
+            let mark = (!is_named).then(|| outdated::mark(self.address, self.member));
             storage
-                .update(own, address, expected, &[], limits::SERVER_ADDRESS_TTL_S)
+                .update(
+                    own,
+                    address,
+                    expected,
+                    mark.as_slice(),
+                    limits::SERVER_ADDRESS_TTL_S,
+                )
                 .await?;
+        }
+        if is_first {
+            outdated::collect(storage).await?;
         }
 
         // Even a write that changes nothing passes admission and validation, which is most of
@@ -137,6 +154,7 @@ impl Registration {
         let withdrawing = async {
             let mut others = registered(&self.api).await?;
             if !others.remove(&self.address) || others.is_empty() {
+                outdated::unmark(self.api.storage(), self.address, self.member).await?;
                 return Ok(false);
             }
 

@@ -10,6 +10,7 @@ use axum::body::Body;
 use futures::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
+use kontiki_auth::authentication::lineage::LINEAGE_EXTRA;
 use kontiki_auth::authentication::token::staleness;
 use kontiki_auth::authentication::user::ANONYMOUS;
 use kontiki_auth::authentication::{Credentials, bearer_token};
@@ -28,7 +29,7 @@ use super::audit::Trail;
 use super::gate::session::Session;
 use super::metrics::Labels;
 use super::negotiate::{self, Encoding};
-use super::route::{ResourcePath, Route, route, verb};
+use super::route::{ResourcePath, Route, is_signing_request, route, verb};
 use super::{Call, HandlerResult, HttpServer, Peer, gzip, protobuf, respond, seats, yaml};
 use crate::apiserver::fairness::Schema;
 use crate::apiserver::subresource::Subresource;
@@ -309,10 +310,18 @@ impl HttpServer {
         if let (Some(trail), Some(granted)) = (trail, &impersonated) {
             trail.impersonates(&granted.user, granted.constraint.clone());
         }
-        Ok((
-            impersonated.map_or(caller, |granted| granted.user),
-            credentials,
-        ))
+
+        let mut user = impersonated.map_or(caller, |granted| granted.user);
+        // A signing request keeps its creator's `extra`, which is all that the signer sees of it.
+        // This comes after the impersonation, so that no header can replace it.
+        if let (Attributes::Resource(request), Some(credentials)) = (request, &credentials)
+            && is_signing_request(request.group, request.resource)
+            && !credentials.lineage.is_empty()
+        {
+            let lineage = vec![credentials.lineage.encode()];
+            user.extra.insert(LINEAGE_EXTRA.to_owned(), lineage);
+        }
+        Ok((user, credentials))
     }
 
     /// Gives up on a request whose response has not started by its timeout. A write may still take

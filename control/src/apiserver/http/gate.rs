@@ -5,6 +5,7 @@ mod access;
 pub(super) mod certificates;
 mod impersonation;
 mod ingress_secrets;
+mod joining_nodes;
 pub(super) mod providers;
 mod reviews;
 pub(super) mod session;

@@ -15,6 +15,7 @@ use axum::body::Body;
 use http::{Method, StatusCode};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_api::etcdserverpb as pb;
+use kontiki_auth::authentication::revoked::Target;
 use kontiki_auth::authentication::user;
 use kontiki_auth::join_token;
 use kontiki_auth::pki::{ClusterPki, PkiError, ServerKeys, fingerprints, pem};
@@ -145,7 +146,9 @@ impl Joins {
         let address = address.filter(|address| is_proven(*address, source, shared));
 
         tracing::info!(node = node_name, "renewed a node's certificate");
-        self.grant(node_name, address.as_slice(), &request).await
+        let epoch = records::epoch(self.api.storage(), &Target::Node(node_name.to_owned())).await?;
+        self.grant(node_name, address.as_slice(), epoch, &request)
+            .await
     }
 
     async fn join_agent(&self, bootstrap: &str, node_name: &str, request: &str) -> HandlerResult {
@@ -167,7 +170,9 @@ impl Joins {
             return Err(ApiError::new(409, "AlreadyExists", why));
         }
 
-        let answer = self.grant(node_name, &[], request).await?;
+        let (token_id, _) = join_token::parts(bootstrap).unwrap_or_default();
+        let epoch = self.gate.admit_node(token_id, node_name).await?;
+        let answer = self.grant(node_name, &[], epoch, request).await?;
         tracing::info!(node = node_name, "admitted a node agent");
         Ok(answer)
     }
@@ -278,9 +283,14 @@ impl Joins {
         })
     }
 
-    async fn grant(&self, node_name: &str, addresses: &[IpAddr], request: &str) -> HandlerResult {
+    async fn grant(
+        &self,
+        node_name: &str,
+        addresses: &[IpAddr],
+        epoch: u64,
+        request: &str,
+    ) -> HandlerResult {
         let pki = &self.config.pki;
-        let epoch = records::epoch(self.api.storage(), node_name).await?;
         let certificate = pki
             .grant_node(node_name, addresses, epoch, request)
             .map_err(|error| match error {

@@ -190,6 +190,10 @@ fn percent_decoded(segment: &str) -> Option<String> {
         .filter(|s| s != "." && s != "..")
 }
 
+pub(crate) fn is_signing_request(group: &str, resource: &str) -> bool {
+    (group, resource) == ("certificates.k8s.io", "certificatesigningrequests")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use kontiki_auth::authentication::certificate::{Certificate, Mark};
+use kontiki_auth::authentication::lineage::Lineage;
 use kontiki_auth::authentication::revoked::{Record, Revoked, Target, next_epoch};
 use kontiki_auth::limits::{CA_LIFETIME, CERTIFICATE_BACKDATING_MAX};
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,7 @@ use crate::{clock, limits};
 
 pub(super) const REVOKED: &str = "/kontiki/revoked/";
 const ISSUED: &str = "/kontiki/kubeconfigs/";
+pub(super) const JOINS: &str = "/kontiki/joins/";
 
 /// A [`Certificate`] as it is stored.
 #[derive(Serialize, Deserialize)]
@@ -21,6 +23,8 @@ struct Issued {
     groups: Vec<String>,
     expires_s: u64,
     epoch: Option<u64>,
+    #[serde(default)]
+    user_epoch: u64,
 }
 
 /// Adds a kubeconfig's certificate to those that [`issued`] returns.
@@ -31,6 +35,7 @@ pub async fn register(storage: &Storage, certificate: &Certificate) -> Result<()
         groups,
         expires_s,
         mark,
+        lineage,
     } = certificate.clone();
     let epoch = match mark {
         Some(Mark::Epoch(epoch)) => Some(epoch),
@@ -39,6 +44,7 @@ pub async fn register(storage: &Storage, certificate: &Certificate) -> Result<()
 
     let key = format!("{ISSUED}{id}");
     let value = encode(&Issued {
+        user_epoch: lineage.epoch_of(&user),
         id,
         user,
         groups,
@@ -58,8 +64,10 @@ pub async fn issued(storage: &Storage) -> Result<Vec<Certificate>, StoreFailure>
             groups,
             expires_s,
             epoch,
+            user_epoch,
         } = serde_json::from_slice(&stored.value).ok()?;
         Some(Certificate {
+            lineage: Lineage::NONE.with_user(&user, user_epoch),
             id,
             user,
             groups,
@@ -119,12 +127,38 @@ pub async fn readmit_member(storage: &Storage, id: u64) -> Result<(), StoreFailu
     Ok(())
 }
 
-/// The epoch for a new certificate of this node.
-pub async fn epoch(storage: &Storage, node_name: &str) -> Result<u64, StoreFailure> {
-    let (stored, _) = storage
-        .get(key(&Target::Node(node_name.to_owned())))
-        .await?;
-    Ok(stored.map_or(0, |stored| decode(&stored.value).epoch))
+/// Revokes all that was issued to a user or requested by it so far.
+pub async fn revoke_user(storage: &Storage, name: &str) -> Result<(), StoreFailure> {
+    let target = Target::User(name.to_owned());
+    loop {
+        let (previous, mod_revision) = epoch_and_revision(storage, &target).await?;
+        // A token may be valid for a century.
+        let value = encode(&Record {
+            epoch: next_epoch(previous, clock::unix_ms()),
+            expires_s: u64::MAX,
+        });
+
+        let written = storage.update(key(&target), value, mod_revision, &[], 0);
+        if let Written::Done(_) = written.await? {
+            return Ok(());
+        }
+    }
+}
+
+/// The epoch for a new certificate of a node or a user.
+pub async fn epoch(storage: &Storage, target: &Target) -> Result<u64, StoreFailure> {
+    Ok(epoch_and_revision(storage, target).await?.0)
+}
+
+/// The current epoch, and the revision at which it began. Both are 0 before the first lock-out.
+pub(super) async fn epoch_and_revision(
+    storage: &Storage,
+    target: &Target,
+) -> Result<(u64, i64), StoreFailure> {
+    let (stored, _) = storage.get(key(target)).await?;
+    Ok(stored.map_or((0, 0), |stored| {
+        (decode(&stored.value).epoch, stored.mod_revision)
+    }))
 }
 
 /// The write that starts the next epoch of a node, for the transaction that deletes its Node.
@@ -132,11 +166,8 @@ pub(crate) async fn end_epoch(
     storage: &Storage,
     node_name: &str,
 ) -> Result<Precondition, StoreFailure> {
-    let key = key(&Target::Node(node_name.to_owned()));
-    let (stored, _) = storage.get(key.clone()).await?;
-    let (previous, mod_revision) = stored.map_or((0, 0), |stored| {
-        (decode(&stored.value).epoch, stored.mod_revision)
-    });
+    let target = Target::Node(node_name.to_owned());
+    let (previous, mod_revision) = epoch_and_revision(storage, &target).await?;
 
     // Nobody knows the lifetimes of the node's certificates, but none outlives the CA.
     let expires_s = clock::unix_s() + CA_LIFETIME.as_secs();
@@ -145,7 +176,7 @@ pub(crate) async fn end_epoch(
         expires_s,
     });
     Ok(Precondition::Replace {
-        key,
+        key: key(&target),
         mod_revision,
         value,
     })
@@ -171,12 +202,16 @@ pub(crate) async fn covering(
     Ok(revoked)
 }
 
-/// Deletes the records of certificates that have expired for every server whose clock is roughly
-/// right. Revocations stay for the lifetime of a CA beyond that: if a clock that is ahead deleted
-/// one, its certificate would work again.
+/// Deletes the records of certificates and join tokens that have expired for every server whose
+/// clock is roughly right. Revocations stay for the lifetime of a CA beyond that: if a clock that is
+/// ahead deleted one, its certificate would work again.
 pub async fn collect(storage: &Storage, now_s: u64) -> Result<usize, StoreFailure> {
     let mut count = 0;
-    for (prefix, margin) in [(ISSUED, CERTIFICATE_BACKDATING_MAX), (REVOKED, CA_LIFETIME)] {
+    for (prefix, margin) in [
+        (ISSUED, CERTIFICATE_BACKDATING_MAX),
+        (JOINS, CERTIFICATE_BACKDATING_MAX),
+        (REVOKED, CA_LIFETIME),
+    ] {
         let limit_s = now_s.saturating_sub(margin.as_secs());
         for stored in all(storage, prefix).await?.0 {
             if expiry(&stored.value).is_some_and(|expires_s| expires_s < limit_s) {
@@ -188,11 +223,14 @@ pub async fn collect(storage: &Storage, now_s: u64) -> Result<usize, StoreFailur
     Ok(count)
 }
 
-fn expiry(value: &[u8]) -> Option<u64> {
+pub(super) fn expiry(value: &[u8]) -> Option<u64> {
     serde_json::from_slice::<serde_json::Value>(value).ok()?["expires_s"].as_u64()
 }
 
-async fn all(storage: &Storage, prefix: &str) -> Result<(Vec<Stored>, i64), StoreFailure> {
+pub(super) async fn all(
+    storage: &Storage,
+    prefix: &str,
+) -> Result<(Vec<Stored>, i64), StoreFailure> {
     let first = storage.range(prefix, prefix, limits::STORE_PAGE, 0).await?;
     let mut all = first.items;
     let mut remaining = first.remaining;

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_auth::authentication::certificate::Certificate;
+use kontiki_auth::authentication::revoked::Target;
+use kontiki_auth::authentication::user::ADMINISTRATOR;
 use kontiki_auth::limits::CA_LIFETIME;
 use kontiki_auth::pki;
 use kontiki_auth::pki::write_private;
@@ -16,8 +18,6 @@ use kontiki_rules::text::is_plain;
 
 use super::grant::{Grant, Level, advertised_servers};
 use super::store::{Cluster, in_time};
-
-pub const ADMINISTRATOR: &str = "kubernetes-admin";
 
 const LOCAL_URL: &str = "https://127.0.0.1:6443";
 
@@ -139,9 +139,10 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     }
 
     // A failure is only a warning below: kubeconfigs are needed while the store is down too.
-    let store = reach(cluster, arguments.node.as_deref()).await;
+    let store = reach(cluster, &holder(arguments)).await;
+    let epoch = store.as_ref().ok().map(|(_, epoch)| *epoch);
     let (identity, text) = if let Some(node) = &arguments.node {
-        let epoch = store.as_ref().map_or(0, |(_, epoch)| *epoch);
+        let epoch = epoch.unwrap_or(0);
         let identity =
             keys.issue_node(node, &arguments.node_addresses, epoch, Some(arguments.ttl))?;
         let text = pki::agent_kubeconfig(authority, node, &identity, &servers);
@@ -154,7 +155,7 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
             ),
             None => (ADMINISTRATOR, vec!["system:masters"]),
         };
-        let identity = keys.issue_user(user, &groups, arguments.ttl)?;
+        let identity = keys.issue_user(user, &groups, epoch, Some(arguments.ttl))?;
         let namespace = arguments.namespace.as_deref();
         let text = pki::kubeconfig_in(namespace, authority, user, &identity, &servers);
         (identity, text)
@@ -170,7 +171,7 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     };
     if let Err(error) = registered {
         eprintln!(
-            "kontiki: warning: this kubeconfig is not listed, so only `revoke --file` can revoke it: {error:#}"
+            "kontiki: warning: this kubeconfig is not listed, so `revoke` needs its --user or --file: {error:#}"
         );
         if let Some(node) = &arguments.node {
             eprintln!(
@@ -216,13 +217,18 @@ fn is_open_descriptor(path: &Path) -> bool {
         || std::fs::read_link(path).is_ok_and(|target| target.starts_with("/proc/self/fd"))
 }
 
-/// The store, and the epoch of the node's name.
-async fn reach(cluster: &Cluster, node: Option<&str>) -> Result<(Storage, u64)> {
+fn holder(arguments: &Arguments) -> Target {
+    match (&arguments.node, &arguments.user) {
+        (Some(node), _) => Target::Node(node.clone()),
+        (None, Some(user)) => Target::User(user.clone()),
+        (None, None) => Target::User(ADMINISTRATOR.to_owned()),
+    }
+}
+
+/// The store, and the epoch of the holder's name.
+async fn reach(cluster: &Cluster, holder: &Target) -> Result<(Storage, u64)> {
     let store = cluster.store().await?;
-    let epoch = match node {
-        Some(node) => in_time(records::epoch(&store, node)).await?,
-        None => 0,
-    };
+    let epoch = in_time(records::epoch(&store, holder)).await?;
     Ok((store, epoch))
 }
 

@@ -1,6 +1,7 @@
 //! `kontiki kubeconfig list` and `revoke`.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use base64::Engine as _;
@@ -9,12 +10,18 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::local;
 use kontiki_admin::text::titled_table;
 use kontiki_auth::authentication::certificate::{Certificate, Mark};
+use kontiki_auth::authentication::user::{ADMINISTRATOR, BOOTSTRAP_PREFIX, NODE_PREFIX};
 use kontiki_control::apiserver::revocation::records;
+use kontiki_control::server::outdated_servers;
+use kontiki_control::storage::Storage;
 use kontiki_rules::text::escaped;
 use kube::config::{AuthInfo, Kubeconfig};
 
-use super::issue::ADMINISTRATOR;
 use super::store::{Cluster, in_time};
+
+/// How long a server gets to register after its start, or to replace its `admin.kubeconfig`.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -22,8 +29,8 @@ use super::store::{Cluster, in_time};
 pub struct Arguments {
     /// IDs, as shown by `kontiki kubeconfig list`.
     id: Vec<String>,
-    /// Revoke all listed kubeconfigs of this user.
-    #[arg(id = "holder", long = "user", value_name = "NAME")]
+    /// Revoke all that was issued to this user or requested by it so far, listed or not.
+    #[arg(id = "holder", long = "user", value_name = "NAME", value_parser = revocable_user)]
     user: Option<String>,
     /// Revoke this kubeconfig or certificate, whether it is listed or not.
     #[arg(long, value_name = "FILE")]
@@ -31,6 +38,16 @@ pub struct Arguments {
     /// Revoke the --file even if it is a server's admin.kubeconfig.
     #[arg(long, requires = "file")]
     force: bool,
+}
+
+fn revocable_user(name: &str) -> Result<String, &'static str> {
+    if name.starts_with(BOOTSTRAP_PREFIX) {
+        return Err("this is a join token: use `kontiki token delete`");
+    }
+    if kontiki_tls::user::is_api_server(name) {
+        return Err("this is the name of the API servers: use `kontiki rotate ca`");
+    }
+    Ok(name.to_owned())
 }
 
 pub async fn list(cluster: &Cluster) -> Result<()> {
@@ -77,43 +94,114 @@ pub async fn run(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     cluster.check_intent()?;
     let from_file = arguments.file.as_deref().map(certificate_in).transpose()?;
     let store = cluster.store().await?;
+    let own = cluster.server.data_dir.join(local::KUBECONFIG);
 
+    // A node's name gets its next epoch only from the deletion of its Node.
+    let user = arguments.user.as_deref();
+    let locked_out = user.filter(|user| !user.starts_with(NODE_PREFIX));
     let chosen = match from_file {
         Some(certificate) => {
-            let own = certificate_in(&cluster.server.data_dir.join(local::KUBECONFIG)).ok();
+            let own = certificate_in(&own).ok();
             if !arguments.force && is_of_a_server(&certificate, own.as_ref()) {
                 bail!(
-                    "this is a server's admin.kubeconfig, which the commands on that server use: restart the server, so \
-                     that it writes a new one, and then revoke the copy with --force"
+                    "this is a server's admin.kubeconfig: pass --force to revoke it and its copies, or \
+                     --user {ADMINISTRATOR} for those of all servers and starts; servers then write new ones"
                 );
             }
             vec![certificate]
         }
-        None => choose(
-            in_time(records::issued(&store)).await?,
-            &arguments.id,
-            arguments.user.as_deref(),
-        )?,
+        None => choose(in_time(records::issued(&store)).await?, &arguments.id, user)?,
     };
 
-    for certificate in &chosen {
-        in_time(records::revoke(&store, certificate)).await?;
-        println!(
-            "revoked {} of {}",
-            escaped(&certificate.id),
-            escaped(&certificate.user)
-        );
-        if let Some(node) = certificate.node_name() {
-            eprintln!(
-                "kontiki: `kubectl delete node {}` also revokes the node's other certificates",
-                escaped(node)
-            );
-        }
+    if let Some(user) = locked_out {
+        in_time(records::revoke_user(&store, user)).await?;
     }
-    if arguments.user.as_deref() == Some(ADMINISTRATOR) {
-        eprintln!(
-            "kontiki: the servers' own admin.kubeconfig files are not listed, and stay valid"
+    // Those of a user too, for servers that know only single certificates.
+    for certificate in &chosen {
+        revoke(&store, certificate).await?;
+    }
+
+    let outdated = await_current_servers(&store).await?.join(", ");
+    if outdated.is_empty() {
+        if let Some(user) = locked_out {
+            report_lock_out(user, !chosen.is_empty());
+        }
+        return await_replacement(&store, &own).await;
+    }
+
+    let problem = format!(
+        "these servers have not started this release: {}",
+        escaped(&outdated)
+    );
+    if let Some(user) = locked_out {
+        bail!(
+            "{} is not locked out yet, because {problem}. They accept the user's unlisted certificates and \
+             requested tokens: upgrade them, and run this command again",
+            escaped(user)
         );
+    }
+    eprintln!("kontiki: warning: requested tokens and certificates still work, because {problem}");
+    Ok(())
+}
+
+async fn revoke(store: &Storage, certificate: &Certificate) -> Result<()> {
+    in_time(records::revoke(store, certificate)).await?;
+
+    println!(
+        "revoked {} of {}",
+        escaped(&certificate.id),
+        escaped(&certificate.user)
+    );
+    if let Some(node) = certificate.node_name() {
+        eprintln!(
+            "kontiki: `kubectl delete node {}` also revokes the node's other certificates",
+            escaped(node)
+        );
+    }
+    Ok(())
+}
+
+fn report_lock_out(user: &str, is_listed: bool) {
+    let name = escaped(user);
+    println!("revoked all certificates and tokens that {name} has got or requested so far");
+
+    if !is_listed && user != ADMINISTRATOR {
+        eprintln!(
+            "kontiki: warning: no kubeconfig of {name} is listed, so check the spelling; an identity provider or \
+             a webhook may still log the user in"
+        );
+    }
+    eprintln!(
+        "kontiki: objects stay, so replace the Secrets and pods whose tokens {name} could read"
+    );
+}
+
+/// Returns the servers that still seem outdated after a wait.
+async fn await_current_servers(store: &Storage) -> Result<Vec<String>> {
+    let deadline = Instant::now() + SERVER_TIMEOUT;
+    loop {
+        let outdated = in_time(outdated_servers(store)).await;
+        let outdated =
+            outdated.context("cannot tell whether all servers enforce the revocation")?;
+        if outdated.is_empty() || Instant::now() >= deadline {
+            return Ok(outdated);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// If the `admin.kubeconfig` of this machine is revoked, waits for its server to replace it, so that
+/// the next command works.
+async fn await_replacement(store: &Storage, kubeconfig: &Path) -> Result<()> {
+    let (revoked, _) = in_time(records::revoked(store)).await?;
+    let is_revoked = || {
+        let own = certificate_in(kubeconfig);
+        own.is_ok_and(|own| revoked.check_lineage(&own.lineage).is_err())
+    };
+
+    let deadline = Instant::now() + SERVER_TIMEOUT;
+    while is_revoked() && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -141,9 +229,9 @@ fn choose(
     }
 
     issued.retain(|certificate| ids.contains(&certificate.id) || user == Some(&certificate.user));
-    if issued.is_empty() {
+    if issued.is_empty() && user.is_some_and(|user| user.starts_with(NODE_PREFIX)) {
         bail!(
-            "no kubeconfig of the user {} is listed: {HINT}",
+            "no kubeconfig of {} is listed: `kubectl delete node` locks a node out",
             escaped(user.unwrap_or_default())
         );
     }
@@ -193,6 +281,8 @@ fn certificate_in(path: &Path) -> Result<Certificate> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_auth::authentication::lineage::Lineage;
+
     use super::*;
 
     fn certificate(id: &str, user: &str) -> Certificate {
@@ -202,11 +292,12 @@ mod tests {
             groups: Vec::new(),
             expires_s: 86_400,
             mark: None,
+            lineage: Lineage::NONE,
         }
     }
 
     #[test]
-    fn one_unknown_id_or_user_revokes_nothing() {
+    fn one_unknown_id_or_node_revokes_nothing() {
         let issued = || {
             vec![
                 certificate("a", "ann"),
@@ -230,7 +321,7 @@ mod tests {
             [Some("b".to_owned()), Some("ac".to_owned())]
         );
         assert_eq!(
-            [ids(&["b", "x"], None), ids(&[], Some("eve"))],
+            [ids(&["b", "x"], None), ids(&[], Some("system:node:n"))],
             [None, None]
         );
     }

@@ -11,6 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{BoundKind, BoundObject, Claims, Issuer};
 use crate::authentication::jose::ClaimsSet;
+use crate::authentication::lineage::Lineage;
 
 const ISSUER: &str = "kubernetes/serviceaccount";
 const CLAIM_PREFIX: &str = "kubernetes.io/serviceaccount/";
@@ -53,6 +54,7 @@ pub(super) fn claims(payload: &Value, token: &str, issuer: &Issuer) -> Option<Cl
         )),
         id: String::new(),
         node_uid: String::new(),
+        lineage: Lineage::NONE,
     })
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 use kontiki_auth::authentication::certificate::Certificate;
+use kontiki_auth::authentication::lineage::Lineage;
 use kontiki_auth::authentication::{Credentials, bearer_token, user};
 use kontiki_auth::authorization::chain::Authorizer;
 use kontiki_auth::authorization::node::NoPods;
@@ -25,16 +26,6 @@ use crate::apiserver::http::{Peer, websocket};
 use crate::apiserver::watch_cache::WatchCache;
 use crate::clock;
 use crate::join::client::messages::PATH_PREFIX;
-
-/// Makes the credentials for a user whose token is bound to no object.
-pub(super) fn with_credentials(user: User) -> (User, Credentials) {
-    let credentials = Credentials {
-        name: user.name.clone(),
-        groups: user.groups.clone(),
-        token: None,
-    };
-    (user, credentials)
-}
 
 impl Gate {
     /// Authenticates a request from the network. Returns its user and its credentials.
@@ -65,7 +56,7 @@ impl Gate {
         adopted?;
         let token = bearer_token(headers)?.unwrap_or_default();
         let credentials = match self.outside_user(token).await {
-            Ok(Some(user)) => return Ok(with_credentials(user)),
+            Ok(Some(user)) => return self.with_credentials(user, token),
             Ok(None) => self
                 .authenticator
                 .authenticate(headers, &[], clock::unix_s()),
@@ -144,10 +135,50 @@ impl Gate {
         let audiences = self.authenticator.issuer().audiences();
         let audiences: Vec<&str> = audiences.iter().map(String::as_str).collect();
         let user = webhook.ask(token, &audiences).await.ok()??.user;
-        Some(with_credentials(user))
+        self.with_credentials(user, token).ok()
     }
 
-    /// The user of these credentials; `None` if the token's account or bound object was deleted.
+    /// Makes the credentials for a user whose token is not a ServiceAccount's.
+    ///
+    /// # Errors
+    /// 401 if the user has been revoked since the token was issued.
+    pub(super) fn with_credentials(
+        &self,
+        user: User,
+        token: &str,
+    ) -> Result<(User, Credentials), ApiError> {
+        // The nodes of a join token do not end with it.
+        let lineage = if user.name.starts_with(user::BOOTSTRAP_PREFIX) {
+            Lineage::NONE
+        } else {
+            self.revocations.check_foreign_token(&user.name, token)?
+        };
+
+        let credentials = Credentials {
+            name: user.name.clone(),
+            groups: user.groups.clone(),
+            token: None,
+            lineage,
+        };
+        Ok((user, credentials))
+    }
+
+    /// The lineage of a new token for an account. In-process clients have no credentials.
+    pub(crate) fn token_lineage(
+        &self,
+        requester: Option<&Credentials>,
+        namespace: &str,
+        account: &str,
+    ) -> Lineage {
+        let holder = user::service_account(namespace, account).name;
+        let inherited = requester.map(|credentials| credentials.lineage.clone());
+        inherited
+            .unwrap_or_default()
+            .issued_to(&holder, self.revocations.user_epoch(&holder))
+    }
+
+    /// The user of these credentials; `None` if they are revoked, or the token's account or bound
+    /// object was deleted.
     pub(crate) async fn user_of(
         &self,
         credentials: &Credentials,
@@ -167,6 +198,7 @@ impl Gate {
 
     /// Works like [`Self::user_of`], but only checks the current state of the caches.
     pub(crate) fn cached_user(&self, credentials: &Credentials) -> Option<User> {
+        self.revocations.check_lineage(&credentials.lineage).ok()?;
         credentials.user(clock::unix_s(), |resource, namespace, name| {
             let cache = self.api.cache(core_kind(resource));
             cache

@@ -14,7 +14,6 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Gate;
-use super::access::with_credentials;
 use crate::apiserver::http::route::ResourcePath;
 use crate::apiserver::http::{Call, HandlerResult, body, negotiate, respond};
 use crate::clock;
@@ -179,13 +178,12 @@ impl Gate {
         };
         let credentials = match self.outside_user(token).await {
             Ok(Some(user)) => {
-                let (user, credentials) = with_credentials(user);
-                return Ok(token_review::status_at(
-                    issuer,
-                    spec,
-                    &credentials,
-                    Some(user),
-                ));
+                return Ok(match self.with_credentials(user, token) {
+                    Ok((user, credentials)) => {
+                        token_review::status_at(issuer, spec, &credentials, Some(user))
+                    }
+                    Err(revoked) => json!({"user": {}, "error": revoked.message}),
+                });
             }
             Ok(None) => ours(),
             Err(error) => Err(error.message),
@@ -207,9 +205,14 @@ impl Gate {
                     .await
                 {
                     Ok(Some(Accepted { user, audiences })) => {
-                        return Ok(
-                            json!({"authenticated": true, "user": user.info(), "audiences": audiences}),
-                        );
+                        match self.with_credentials(user, token) {
+                            Ok((user, _)) => {
+                                return Ok(
+                                    json!({"authenticated": true, "user": user.info(), "audiences": audiences}),
+                                );
+                            }
+                            Err(revoked) => revoked.message,
+                        }
                     }
                     Ok(None) => "invalid bearer token".to_owned(),
                     Err(error) => format!("the authentication webhook failed: {error}"),

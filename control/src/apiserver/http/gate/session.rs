@@ -37,13 +37,12 @@ pub(crate) struct Session {
 }
 
 enum Token {
-    Account(Box<Credentials>),
+    /// A provider or a webhook does not tell when it revokes one of its own.
+    User(Box<Credentials>),
     Join {
         id: String,
         secret: String,
     },
-    /// The token is of a provider or a webhook, which do not tell when they revoke it.
-    Foreign,
 }
 
 impl Session {
@@ -74,8 +73,7 @@ impl Session {
                     secret: secret.to_owned(),
                 }
             }
-            _ if credentials.token.is_some() => Token::Account(Box::new(credentials.clone())),
-            _ => Token::Foreign,
+            _ => Token::User(Box::new(credentials.clone())),
         };
 
         let is_watch = Verb::parse(request.verb()) == Verb::Watch;
@@ -122,7 +120,7 @@ impl Session {
         }
 
         match &self.token {
-            Token::Account(credentials) => self.gate.cached_user(credentials).is_some(),
+            Token::User(credentials) => self.gate.cached_user(credentials).is_some(),
             Token::Join { id, secret } => {
                 let secrets = self.gate.api.cache(core_kind("secrets"));
                 let key = cache_key(join_token::NAMESPACE, &join_token::object_name(id));
@@ -130,7 +128,6 @@ impl Session {
                     join_token::credentials(&entry.object(), secret, clock::timestamp()).is_some()
                 })
             }
-            Token::Foreign => true,
         }
     }
 }

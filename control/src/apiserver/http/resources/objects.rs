@@ -152,10 +152,13 @@ impl Resources {
         let raw = body::read(&call, body).await?;
         let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
         call.warnings.extend(warnings);
-        let options = WriteOptions {
+        let mut options = WriteOptions {
             job_version: required_version(&call, JOB_VERSION)?,
             ..options
         };
+        if route::is_signing_request(&kind.group, &kind.resource) {
+            Box::pin(self.gate.admit_kubelet(&object, &mut options)).await?;
+        }
 
         let made = self.api.create(kind, namespace, object, &options).await?;
         Ok(respond::object(StatusCode::CREATED, kind, &made, format))

@@ -224,11 +224,15 @@ impl Resources {
         let node = self.api.cached("nodes", "", node_name);
         let node_uid = node.as_ref().map_or("", |node| typed::metadata(node).uid());
         let node = (!node_name.is_empty()).then_some((node_name, node_uid));
+        let lineage = self
+            .gate
+            .token_lineage(call.credentials.as_ref(), namespace, key.name);
         let subject = token_request::Subject {
             namespace,
             name: key.name,
             uid,
             node,
+            lineage: &lineage,
         };
 
         let audiences = bound
