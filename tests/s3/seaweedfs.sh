@@ -43,6 +43,10 @@ echo "a server without credentials is refused"
 refused 'no credentials for S3' "$kontiki" server --data-dir one --address 127.0.0.1 "${access[@]}" \
     --backup-s3 s3://backups
 
+echo "a server without a passphrase is refused"
+refused 'would leave this machine unencrypted' "$kontiki" server --data-dir one --address 127.0.0.1 \
+    --backup-s3 s3://backups --backup-s3-credentials-file credentials
+
 echo "while S3 is down, backups stay local and the failure is counted"
 serve one "${flags[@]}" --backup-interval 3s --backup-retention 2
 has_failed() { kubectl get --raw /metrics | grep '^kontiki_backup_failures_total [1-9]'; }
@@ -89,4 +93,13 @@ await kubectl get serviceaccount default
 [ "$(kubectl get secret password -o 'jsonpath={.data.word}' | base64 -d)" = swordfish ]
 kubectl get configmap blob-20 -o 'jsonpath={.binaryData.blob}' | base64 -d | cmp - blob
 stop
+
+echo "the upload of a reinstalled machine neither prunes nor hides the backups of the lost cluster"
+lost=$(uploaded scheduled)
+mv one one.lost
+serve one "${flags[@]}" --backup-interval 3s --backup-retention 1
+await grep '"last_upload": "s3:' one/backup.json
+stop
+[ "$(uploaded scheduled | head -n "$(wc -l <<<"$lost")")" = "$lost" ]
+refused 'of another cluster' restore s3://backups/my/cluster
 echo ok

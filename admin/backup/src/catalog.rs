@@ -1,120 +1,177 @@
-//! The names of backups, such as `scheduled-first-20260102T030405Z.backup`, and the decisions that
-//! need only names: when the next one is due, and which ones to prune.
+//! The backups in a directory or in a bucket, as their headers describe them.
+//!
+//! Listing, choosing and pruning all start from these entries, so they judge both alike. A name
+//! tells neither the cluster nor the revision of a backup, nor whether it is complete.
 
-use std::path::Path;
-use std::time::SystemTime;
-use std::{fmt, fs, io};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
-use k8s_openapi::jiff::Timestamp;
-use k8s_openapi::jiff::civil::DateTime;
-use k8s_openapi::jiff::tz::Offset;
+use anyhow::{Context, Result, bail};
+use futures::{StreamExt as _, stream};
+use kontiki_data_dir::identity::ClusterIdentity;
+use kontiki_rules::text::escaped;
 
-const TIME: &str = "%Y%m%dT%H%M%SZ";
+use super::file::{self, HEADER, Manifest};
+use super::limits::S3_HEADERS_AT_ONCE;
+use super::name::Name;
+use super::s3::Bucket;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Reason {
-    Scheduled,
-    Manual,
-    Recover,
+pub(crate) enum Catalog {
+    Directory(PathBuf),
+    Bucket(Box<Bucket>),
 }
 
-impl Reason {
-    fn word(self) -> &'static str {
+pub(crate) struct Entry {
+    /// The name of the file or the object.
+    pub file: String,
+    /// `None` if the user has chosen the name.
+    pub name: Option<Name>,
+    /// A path or a URL that `restore` accepts.
+    pub location: String,
+    pub bytes: u64,
+    pub header: Result<Manifest, HeaderError>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HeaderError {
+    #[error("{0:#}")]
+    Damaged(anyhow::Error),
+    /// The backup may be intact, and of any cluster.
+    #[error("{0:#}")]
+    Unreadable(anyhow::Error),
+}
+
+/// Why the latest backup may not be the one that the user wants.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Doubt {
+    #[error("cannot be compared with {0}, which is unreadable")]
+    Unreadable(String),
+    #[error("seems to be of another cluster than {0}")]
+    OtherCluster(String),
+    #[error("is of a server that was left behind by the restore or recovery before {0}")]
+    EarlierEpoch(String),
+    #[error("has revision {revision}, but {other} has {higher}")]
+    LowerRevision {
+        revision: i64,
+        other: String,
+        higher: i64,
+    },
+}
+
+impl Catalog {
+    /// The backups in the files whose names are `wanted`, oldest first.
+    pub(crate) async fn entries(&self, wanted: impl Fn(&str) -> bool) -> Result<Vec<Entry>> {
         match self {
-            Self::Scheduled => "scheduled",
-            Self::Manual => "manual",
-            Self::Recover => "recover",
-        }
-    }
-}
-
-/// Ordered by time.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Name {
-    pub unix_s: u64,
-    reason: Reason,
-    pub member: String,
-}
-
-impl Name {
-    fn new(reason: Reason, member: &str, unix_s: u64) -> Self {
-        Self {
-            unix_s,
-            reason,
-            member: plain(member),
+            Self::Directory(directory) => in_directory(directory, wanted),
+            Self::Bucket(bucket) => in_bucket(bucket, wanted).await,
         }
     }
 
-    /// The name for now, or for the next second that is free in `directory`.
-    pub(crate) fn unused(reason: Reason, member: &str, directory: &Path) -> Self {
-        let mut name = Self::new(reason, member, now_s());
-        while directory.join(name.to_string()).exists() {
-            name.unix_s += 1;
+    pub(crate) async fn delete(&self, entry: &Entry) -> Result<()> {
+        match self {
+            Self::Directory(directory) => delete_file(&directory.join(&entry.file)),
+            Self::Bucket(bucket) => bucket.delete(&entry.file).await,
         }
-        name
     }
 
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (word, rest) = text.strip_suffix(".backup")?.split_once('-')?;
-        let (member, time) = rest.rsplit_once('-')?;
-        let reason = [Reason::Scheduled, Reason::Manual, Reason::Recover]
-            .into_iter()
-            .find(|it| it.word() == word)?;
+    /// The backup that a restore takes if the user names none.
+    pub(crate) async fn newest(&self) -> Result<Option<Entry>> {
+        let mut entries = self.entries(|_| true).await?;
+        let Some(latest) = entries.pop() else {
+            return Ok(None);
+        };
 
-        let time = Offset::UTC
-            .to_timestamp(DateTime::strptime(TIME, time).ok()?)
-            .ok()?;
-        // The round trip rejects names that we would not have written.
-        Some(Self::new(reason, member, time.as_second().try_into().ok()?))
-            .filter(|name| name.to_string() == text)
-    }
-
-    pub(crate) fn is_of(&self, member: &str) -> bool {
-        self.member == plain(member)
-    }
-
-    pub(crate) fn is_scheduled_by(&self, member: &str) -> bool {
-        self.reason == Reason::Scheduled && self.is_of(member)
+        if let Some(doubt) = doubt(&latest, &entries) {
+            let text = format!("the latest backup, {}, {doubt}", latest.location);
+            bail!("{}: name the one to restore", escaped(&text));
+        }
+        Ok(Some(latest))
     }
 }
 
-impl fmt::Display for Name {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}-{}-{}.backup",
-            self.reason.word(),
-            self.member,
-            timestamp(self.unix_s).strftime(TIME)
-        )
+impl Entry {
+    /// `start` is the beginning of the file. Returns `None` if the file is no backup.
+    fn new(file: String, location: String, bytes: u64, start: Result<Vec<u8>>) -> Option<Self> {
+        let name = Name::parse(&file);
+        let has_magic = start.as_ref().is_ok_and(|start| file::has_magic(start));
+        if name.is_none() && !has_magic {
+            return None;
+        }
+
+        let header = start
+            .map_err(HeaderError::Unreadable)
+            .and_then(|start| Manifest::parse(&start, bytes).map_err(HeaderError::Damaged));
+        Some(Self {
+            file,
+            name,
+            location,
+            bytes,
+            header,
+        })
+    }
+
+    /// `None` unless the backup is complete, and its header intact.
+    pub(crate) fn manifest(&self) -> Option<&Manifest> {
+        self.header.as_ref().ok()
+    }
+
+    pub(crate) fn cluster(&self) -> Option<ClusterIdentity> {
+        self.manifest()?.identity()
+    }
+
+    pub(crate) fn revision(&self) -> Option<i64> {
+        Some(self.manifest()?.revision)
+    }
+
+    /// When it was taken, by the clock of its server.
+    pub(crate) fn unix_s(&self) -> Option<u64> {
+        let named = self.name.as_ref().map(|name| name.unix_s);
+        self.manifest().map(|manifest| manifest.unix_s).or(named)
+    }
+
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self.header, Err(HeaderError::Unreadable(_)))
     }
 }
 
-/// A member's name may be any text, and a file's name has at most 255 bytes.
-fn plain(member: &str) -> String {
-    let plain = |letter: char| {
-        if letter.is_ascii_alphanumeric() || ".-".contains(letter) {
-            letter
-        } else {
-            '_'
-        }
+/// Works like [`Catalog::entries`], for callers that block.
+pub(crate) fn in_directory(directory: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<Entry>> {
+    let entry = |file: String| {
+        let path = directory.join(&file);
+        // Another server may have pruned it meanwhile.
+        let bytes = path.metadata().ok()?.len();
+        let mut start = vec![0; bytes.min(HEADER as u64) as usize];
+        let read = File::open(&path).and_then(|file| file.read_exact_at(&mut start, 0));
+        let start = read.map(|()| start).map_err(Into::into);
+        Entry::new(file, path.display().to_string(), bytes, start)
     };
-    member.chars().take(200).map(plain).collect()
+
+    let mut files = files(directory)?;
+    // An unfinished backup is hidden.
+    files.retain(|file| !file.starts_with('.') && wanted(file));
+    Ok(oldest_first(files.into_iter().map(entry)))
 }
 
-pub(crate) fn now_s() -> u64 {
-    SystemTime::UNIX_EPOCH
-        .elapsed()
-        .unwrap_or_default()
-        .as_secs()
+async fn in_bucket(bucket: &Bucket, wanted: impl Fn(&str) -> bool) -> Result<Vec<Entry>> {
+    let entry = async |(file, bytes): (String, u64)| {
+        let start = bucket.start(&file, bytes.min(HEADER as u64)).await;
+        let location = bucket.url(&file);
+        Entry::new(file, location, bytes, start.transpose()?)
+    };
+
+    let mut objects = bucket.list().await?;
+    objects.retain(|(file, _)| wanted(file));
+    let entries = stream::iter(objects).map(entry);
+    let entries: Vec<_> = entries.buffer_unordered(S3_HEADERS_AT_ONCE).collect().await;
+    Ok(oldest_first(entries))
 }
 
-pub(crate) fn timestamp(unix_s: u64) -> Timestamp {
-    i64::try_from(unix_s)
-        .ok()
-        .and_then(|seconds| Timestamp::from_second(seconds).ok())
-        .unwrap_or(Timestamp::MAX)
+fn oldest_first(entries: impl IntoIterator<Item = Option<Entry>>) -> Vec<Entry> {
+    let mut entries: Vec<Entry> = entries.into_iter().flatten().collect();
+    entries.sort_by_cached_key(|entry| (entry.unix_s(), entry.revision(), entry.file.clone()));
+    entries
 }
 
 /// The names of all files in a directory, which need not exist.
@@ -130,89 +187,103 @@ pub(crate) fn files(directory: &Path) -> Result<Vec<String>> {
         .collect())
 }
 
-pub(crate) fn in_directory(directory: &Path) -> Result<Vec<Name>> {
-    Ok(files(directory)?
-        .iter()
-        .filter_map(|file| Name::parse(file))
-        .collect())
+pub(crate) fn delete_file(file: &Path) -> Result<()> {
+    fs::remove_file(file).with_context(|| format!("cannot prune {}", file.display()))
 }
 
-/// The member's last scheduled backup. Those from the future do not count: the clock was wrong, and
-/// they would suspend the schedule.
-pub(crate) fn last_scheduled<'a>(names: &'a [Name], member: &str, now_s: u64) -> Option<&'a Name> {
-    names
-        .iter()
-        .filter(|name| name.is_scheduled_by(member) && name.unix_s <= now_s)
-        .max()
-}
+/// The time alone misleads: a reinstalled machine saves an empty cluster, a server that is cut off
+/// saves old data, and a clock may be wrong. Revisions are no safer guide, since they may be of
+/// different clusters. So the user has to decide if the two disagree.
+fn doubt(latest: &Entry, earlier: &[Entry]) -> Option<Doubt> {
+    let last_where = |is: &dyn Fn(&Entry) -> bool| {
+        let found = earlier.iter().rev().find(|entry| is(entry));
+        found.map(|entry| entry.location.clone())
+    };
 
-/// The member's scheduled backups beyond the `retention` newest. `latest` stays, whatever the clock
-/// has said.
-pub(crate) fn expired(names: Vec<Name>, latest: &Name, retention: u32) -> Vec<Name> {
-    let mut others = names;
-    others.retain(|name| name.is_scheduled_by(&latest.member) && name != latest);
-    others.sort();
-    others.truncate(
-        others
-            .len()
-            .saturating_sub(retention.saturating_sub(1) as usize),
-    );
-    others
+    // If the latest is damaged, opening it says so.
+    let revision = latest.revision()?;
+    if let Some(other) = last_where(&Entry::is_unreadable) {
+        return Some(Doubt::Unreadable(other));
+    }
+
+    // In its first moments, a new server has not recorded its cluster.
+    let uid = |entry: &Entry| entry.cluster().map(|cluster| cluster.uid);
+    if let Some(other) = last_where(&|it| uid(it).is_some() && uid(it) != uid(latest)) {
+        return Some(Doubt::OtherCluster(other));
+    }
+
+    // A store that is too full to record its epoch has 0.
+    if let Some(own) = latest.cluster().filter(|own| own.epoch != 0)
+        && let Some(other) = last_where(&|it| it.cluster().is_some_and(|it| it.succeeds(&own)))
+    {
+        return Some(Doubt::EarlierEpoch(other));
+    }
+
+    let highest = earlier.iter().max_by_key(|entry| entry.revision())?;
+    let higher = highest.revision().filter(|higher| *higher > revision)?;
+    Some(Doubt::LowerRevision {
+        revision,
+        other: highest.location.clone(),
+        higher,
+    })
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+    use crate::name::Reason;
 
-    fn scheduled(unix_s: u64) -> Name {
-        Name::new(Reason::Scheduled, "a", unix_s)
+    /// A scheduled backup of 10 bytes by the server `a`, whose location is its time.
+    pub(crate) fn entry(unix_s: u64, cluster: &str, revision: i64) -> Entry {
+        let name = Name::new(Reason::Scheduled, "a", unix_s);
+        let mut manifest = Manifest::default();
+        manifest.unix_s = unix_s;
+        manifest.cluster = Some(cluster.to_owned());
+        manifest.revision = revision;
+        Entry {
+            file: name.to_string(),
+            name: Some(name),
+            location: unix_s.to_string(),
+            bytes: 10,
+            header: Ok(manifest),
+        }
     }
 
-    #[test]
-    fn only_names_that_kontiki_gives_are_parsed() {
-        let name = Name::new(Reason::Manual, "web-1/../x", 86_401);
-        assert_eq!(
-            name.to_string(),
-            "manual-web-1_.._x-19700102T000001Z.backup"
-        );
-        assert_eq!(Name::parse(&name.to_string()), Some(name));
-
-        for other in [
-            "mine.backup",
-            "scheduled-a-19700102T000001Z.backup.part",
-            "scheduled-a b-19700102T000001Z.backup",
-        ] {
-            assert_eq!(Name::parse(other), None);
+    pub(crate) fn faulty(unix_s: u64, error: fn(anyhow::Error) -> HeaderError) -> Entry {
+        Entry {
+            header: Err(error(anyhow::anyhow!("a fault"))),
+            ..entry(unix_s, "", 0)
         }
     }
 
     #[test]
-    fn only_the_oldest_scheduled_backups_of_this_member_expire() {
-        let foreign = [
-            Name::new(Reason::Manual, "a", 1),
-            Name::new(Reason::Scheduled, "a-b", 2),
-        ];
-        let names = [&foreign[..], &[30, 10, 40, 20].map(scheduled)].concat();
+    fn the_latest_backup_is_taken_only_if_no_other_speaks_against_it() {
+        let other = || "1".to_owned();
+        let lower = Doubt::LowerRevision {
+            revision: 7,
+            other: other(),
+            higher: 8,
+        };
 
-        assert_eq!(
-            expired(names.clone(), &scheduled(40), 2),
-            [10, 20].map(scheduled)
-        );
-        assert_eq!(expired(names.clone(), &scheduled(40), 4), []);
-        assert_eq!(
-            expired(names, &scheduled(10), 1),
-            [20, 30, 40].map(scheduled)
-        );
-    }
+        for (earlier, expected) in [
+            (entry(1, "a/1", 5), None),
+            (entry(1, "a/2", 7), None),
+            (faulty(1, HeaderError::Damaged), None),
+            (entry(1, "a/2", 8), Some(lower)),
+            (entry(1, "lost/2", 5), Some(Doubt::OtherCluster(other()))),
+            (entry(1, "a/3", 5), Some(Doubt::EarlierEpoch(other()))),
+            (
+                faulty(1, HeaderError::Unreadable),
+                Some(Doubt::Unreadable(other())),
+            ),
+        ] {
+            assert_eq!(doubt(&entry(2, "a/2", 7), &[earlier]), expected);
+        }
 
-    #[test]
-    fn the_schedule_ignores_manual_backups_and_those_from_the_future() {
-        let names = [
-            scheduled(10),
-            Name::new(Reason::Manual, "a", 20),
-            scheduled(99),
-        ];
-        assert_eq!(last_scheduled(&names, "a", 50), Some(&scheduled(10)));
-        assert_eq!(last_scheduled(&names, "b", 50), None);
+        let of_unknown_cluster = entry(2, "", 7);
+        assert_eq!(
+            doubt(&of_unknown_cluster, &[entry(1, "a/2", 5)]),
+            Some(Doubt::OtherCluster(other()))
+        );
     }
 }

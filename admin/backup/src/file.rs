@@ -27,7 +27,7 @@ use super::chunks::{self, Position, Seal, TAG};
 use super::limits::{ITERATIONS, ITERATIONS_MAX, KEYS_BYTES_MAX};
 
 const MAGIC: &[u8] = b"kontiki backup\n";
-const HEADER: usize = 4096;
+pub(crate) const HEADER: usize = 4096;
 const MANIFEST_END: usize = HEADER - TAG - SHA256_OUTPUT_LEN;
 const VERSION: u32 = 1;
 
@@ -72,25 +72,53 @@ impl Encryption {
 }
 
 impl Manifest {
-    /// Reads only the header.
-    pub(crate) fn read(file: &File) -> Result<Self> {
-        Ok(read_header(file)?.0)
+    /// Parses the `header` of a file of `size` bytes, and checks that the file is complete.
+    pub(crate) fn parse(header: &[u8], size: u64) -> Result<Self> {
+        ensure!(has_magic(header), "not a backup of Kontiki");
+        ensure!(
+            header.len() == HEADER,
+            "the backup is truncated: it has only {size} bytes"
+        );
+
+        let (summed, sum) = header.split_at(HEADER - SHA256_OUTPUT_LEN);
+        ensure!(
+            digest(&SHA256, summed).as_ref() == sum,
+            "the backup is damaged: wrong checksum of its header"
+        );
+
+        // Read untyped first: the manifest of a later version may have other fields.
+        let json: serde_json::Value = serde_json::from_slice(&header[MAGIC.len()..MANIFEST_END])
+            .context("invalid manifest")?;
+        let version = &json["version"];
+        let release = &json["release"];
+        ensure!(
+            *version == VERSION,
+            "the backup has version {version}, which this release cannot read: use {release}"
+        );
+
+        let manifest: Manifest = serde_json::from_value(json).context("invalid manifest")?;
+        let expected = manifest.file_bytes();
+        ensure!(
+            size >= expected,
+            "the backup is truncated: it has {size} of {expected} bytes"
+        );
+        ensure!(
+            size == expected,
+            "the backup is damaged: it has {size} bytes instead of {expected}"
+        );
+        Ok(manifest)
     }
 
-    pub(crate) fn of_file(path: &Path) -> Result<Self> {
-        Self::read(&File::open(path)?)
-    }
-
-    pub(crate) fn cluster_uid(&self) -> Option<String> {
-        Some(self.cluster.as_ref()?.parse::<ClusterIdentity>().ok()?.uid)
+    pub(crate) fn identity(&self) -> Option<ClusterIdentity> {
+        self.cluster.as_ref()?.parse().ok()
     }
 
     /// Whether it is known to be of another cluster than the server in `data_dir`.
     pub(crate) fn is_foreign(&self, data_dir: &Path) -> bool {
         let own = ClusterIdentity::read(data_dir).ok().flatten();
-        self.cluster_uid()
+        self.identity()
             .zip(own)
-            .is_some_and(|(uid, own)| uid != own.uid)
+            .is_some_and(|(cluster, own)| cluster.uid != own.uid)
     }
 
     pub(crate) fn file_bytes(&self) -> u64 {
@@ -105,42 +133,18 @@ pub fn is_backup(file: &File) -> bool {
     file.read_exact_at(&mut magic, 0).is_ok() && magic == MAGIC
 }
 
+pub(crate) fn has_magic(start: &[u8]) -> bool {
+    start.starts_with(MAGIC)
+}
+
+/// Returns the header too, without its checksum.
 fn read_header(file: &File) -> Result<(Manifest, Vec<u8>)> {
     let size = file.metadata()?.len();
     let mut header = vec![0; size.min(HEADER as u64) as usize];
     file.read_exact_at(&mut header, 0)?;
-    ensure!(header.starts_with(MAGIC), "not a backup of Kontiki");
-    ensure!(
-        header.len() == HEADER,
-        "the backup is truncated: it has only {size} bytes"
-    );
 
-    let sum = header.split_off(HEADER - SHA256_OUTPUT_LEN);
-    ensure!(
-        digest(&SHA256, &header).as_ref() == sum,
-        "the backup is damaged: wrong checksum of its header"
-    );
-
-    // Read untyped first: the manifest of a later version may have other fields.
-    let json: serde_json::Value =
-        serde_json::from_slice(&header[MAGIC.len()..MANIFEST_END]).context("invalid manifest")?;
-    let version = &json["version"];
-    let release = &json["release"];
-    ensure!(
-        *version == VERSION,
-        "the backup has version {version}, which this release cannot read: use {release}"
-    );
-
-    let manifest: Manifest = serde_json::from_value(json).context("invalid manifest")?;
-    let expected = manifest.file_bytes();
-    ensure!(
-        size >= expected,
-        "the backup is truncated: it has {size} of {expected} bytes"
-    );
-    ensure!(
-        size == expected,
-        "the backup is damaged: it has {size} bytes instead of {expected}"
-    );
+    let manifest = Manifest::parse(&header, size)?;
+    header.truncate(HEADER - SHA256_OUTPUT_LEN);
     Ok((manifest, header))
 }
 
@@ -193,7 +197,7 @@ impl Backup {
 
         let manifest = Manifest {
             version: VERSION,
-            unix_s: super::catalog::now_s(),
+            unix_s: super::name::now_s(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             member: member.to_owned(),
             data_format,
@@ -257,7 +261,8 @@ impl Backup {
         self.file
             .write_all_at(&[&header, sum.as_ref()].concat(), 0)?;
         self.sync_and_uncache()?;
-        Manifest::read(&self.file).context("cannot read the backup back")
+        let (manifest, _) = read_header(&self.file).context("cannot read the backup back")?;
+        Ok(manifest)
     }
 
     fn sync_and_uncache(&self) -> io::Result<()> {

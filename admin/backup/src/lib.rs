@@ -24,11 +24,14 @@ mod file;
 pub mod import;
 mod limits;
 mod list;
+mod name;
 mod restore;
+mod retention;
 mod s3;
 mod save;
 mod schedule;
 mod settings;
+mod share;
 mod source;
 mod swap;
 #[cfg(test)]
@@ -48,15 +51,15 @@ use kontiki_store::edge::{self, EdgeConfig};
 use kontiki_store::member::Member;
 use serde::{Deserialize, Serialize};
 
-use self::catalog::{Name, Reason};
-use self::file::Manifest;
+use self::catalog::Entry;
 pub use self::file::is_backup;
 use self::limits::LARGE_BYTES;
+use self::name::{Name, Reason};
 pub use self::restore::FORMER_CREDENTIALS;
 use self::save::SaveOptions;
 pub use self::schedule::Schedule;
 use self::settings::Record;
-pub use self::settings::{Destination, RECORD};
+pub use self::settings::{Destination, Exposed, RECORD};
 pub use self::swap::finish_restore;
 
 #[derive(clap::Args, Clone, Debug)]
@@ -119,21 +122,13 @@ pub fn summary(data_dir: &Path) -> Summary {
     };
 
     let directory = record.destination.directory(data_dir);
-    let mut names = catalog::in_directory(&directory).unwrap_or_default();
+    let owner = record.owner(data_dir);
     // Servers may share the directory.
-    names.retain(|name| {
-        record
-            .member
-            .as_ref()
-            .is_none_or(|member| name.is_of(member))
-    });
-    names.sort();
+    let wanted = |file: &str| owner.member.is_none() || owner.has_named(file);
+    let entries = catalog::in_directory(&directory, wanted).unwrap_or_default();
 
-    let is_good = |name: &&Name| {
-        Manifest::of_file(&directory.join(name.to_string()))
-            .is_ok_and(|manifest| !manifest.is_foreign(data_dir))
-    };
-    let newest_unix_s = names.iter().rev().find(is_good).map(|name| name.unix_s);
+    let is_good = |entry: &&Entry| entry.manifest().is_some() && !owner.is_foreign(entry);
+    let newest_unix_s = entries.iter().rfind(is_good).and_then(Entry::unix_s);
     Summary {
         newest_unix_s,
         interval_s: record.interval_s,
@@ -141,9 +136,22 @@ pub fn summary(data_dir: &Path) -> Summary {
     }
 }
 
+/// Fails if this program would refuse the settings with which the server in `data_dir` last ran.
+pub fn check_recorded(data_dir: &Path) -> Result<(), Exposed> {
+    let record = Record::load(data_dir).unwrap_or_default();
+    record.destination.ensure_private(data_dir)
+}
+
+/// Which of a server's backups `kontiki reset` deletes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disposal {
+    Scheduled,
+    All,
+}
+
 /// The files that `kontiki reset` may delete: the server's own backups, unless they are in a
 /// `--backup-dir`.
-pub fn disposable(data_dir: &Path) -> Vec<PathBuf> {
+pub fn disposable(data_dir: &Path, disposal: Disposal) -> Vec<PathBuf> {
     let directory = Destination::default().directory(data_dir);
     let Ok(record) = Record::load(data_dir) else {
         return Vec::new();
@@ -158,12 +166,16 @@ pub fn disposable(data_dir: &Path) -> Vec<PathBuf> {
         return Vec::new();
     }
 
-    let finished = record.own_backups(&directory, data_dir).unwrap_or_default();
+    let owner = record.owner(data_dir);
+    let mut finished = catalog::in_directory(&directory, |_| true).unwrap_or_default();
+    finished
+        .retain(|it| owner.owns(it) && (disposal == Disposal::All || retention::is_scheduled(it)));
+
     let mut unfinished = catalog::files(&directory).unwrap_or_default();
     unfinished.retain(|name| name.starts_with(save::UNFINISHED));
     finished
-        .iter()
-        .map(Name::to_string)
+        .into_iter()
+        .map(|entry| entry.file)
         .chain(unfinished)
         .map(|name| directory.join(name))
         .collect()
@@ -217,12 +229,11 @@ impl Save {
                 .ask(&format!("This replaces {}.", file.display()))?;
         }
 
-        let passphrase = destination.passphrase()?;
         let options = SaveOptions {
             data_dir,
             file: &file,
             member: &member,
-            passphrase,
+            destination: &destination,
             progress: Progress::shown(),
         };
 
@@ -264,9 +275,7 @@ async fn upload(destination: &Destination, file: &Path, name: &Name) -> Result<(
     let Some(bucket) = destination.bucket()? else {
         return Ok(());
     };
-    if destination.backup_passphrase_file.is_none() {
-        eprintln!("Warning: {}.", s3::UNENCRYPTED);
-    }
+    destination.ensure_may_upload()?;
 
     bucket
         .upload(file, &name.to_string(), Progress::shown())
@@ -308,12 +317,11 @@ pub async fn before_recovery(
     let backup = Name::unused(Reason::Recover, name, &directory);
 
     let file = &directory.join(backup.to_string());
-    let passphrase = destination.passphrase()?;
     let options = SaveOptions {
         data_dir,
         file,
         member: name,
-        passphrase,
+        destination: &destination,
         progress: Progress::shown(),
     };
     save_and_print(

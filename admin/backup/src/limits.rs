@@ -22,6 +22,9 @@ pub(crate) const ATTEMPTS_MAX: u32 = 5;
 pub(crate) const DISK_RESERVE_BYTES: u64 = 128 << 20;
 /// Free space is checked again after this many bytes.
 pub(crate) const DISK_CHECK_BYTES: u64 = 16 << 20;
+/// A starting server waits this long to learn whether its directory is on a network share. Each
+/// backup asks again.
+pub(crate) const SHARE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Commands show their progress for larger files.
 pub(crate) const LARGE_BYTES: u64 = 4 << 20;
 /// Size of all keys, encoded. More is refused.
@@ -38,6 +41,8 @@ pub(crate) const S3_PART_BYTES: u64 = 8 << 20;
 /// Time for one request to S3, with its response. Then it is retried.
 pub(crate) const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const S3_RETRIES_MAX: usize = 3;
+/// So many headers of backups are fetched at a time.
+pub(crate) const S3_HEADERS_AT_ONCE: usize = 16;
 /// A larger response of S3 is an error.
 pub(crate) const S3_RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// `backup save` names so many of the claims whose data it lacks, and counts the others.

@@ -26,11 +26,7 @@ use object_store::{
 };
 
 use super::Progress;
-use super::catalog::Name;
 use super::limits::{S3_PART_BYTES, S3_REQUEST_TIMEOUT, S3_RESPONSE_BYTES_MAX, S3_RETRIES_MAX};
-
-pub(crate) const UNENCRYPTED: &str = "backups go to S3 unencrypted, so whoever can read the bucket has the cluster's keys \
-                               and Secrets: set --backup-passphrase-file";
 
 const DEFAULT_REGION: &str = "us-east-1";
 
@@ -87,6 +83,7 @@ pub(crate) fn check_endpoint(endpoint: &str) -> Result<String> {
 }
 
 /// A prefix in a bucket.
+#[derive(Clone)]
 pub(crate) struct Bucket {
     store: AmazonS3,
     prefix: Key,
@@ -139,20 +136,31 @@ impl Bucket {
         Key::parse(format!("{}/{name}", self.prefix)).map_err(flat)
     }
 
-    /// The backups with their sizes, oldest first.
-    pub(crate) async fn list(&self) -> Result<Vec<(Name, u64)>> {
+    /// The names of the objects, with their sizes.
+    pub(crate) async fn list(&self) -> Result<Vec<(String, u64)>> {
         let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
         let objects = listed
             .map_err(flat)
             .with_context(|| format!("cannot list {}", self.url))?
             .objects;
 
-        let named = objects
-            .iter()
-            .filter_map(|object| Some((Name::parse(object.location.filename()?)?, object.size)));
-        let mut backups: Vec<_> = named.collect();
-        backups.sort();
-        Ok(backups)
+        // Some servers present the prefix itself as an empty object.
+        let below = objects.iter().filter(|it| it.location != self.prefix);
+        let named = below.filter_map(|it| Some((it.location.filename()?.to_owned(), it.size)));
+        Ok(named.collect())
+    }
+
+    /// The first `bytes` of an object; `None` if it does not exist.
+    pub(crate) async fn start(&self, name: &str, bytes: u64) -> Result<Option<Vec<u8>>> {
+        // HTTP has no empty range.
+        if bytes == 0 {
+            return Ok(Some(Vec::new()));
+        }
+        match self.store.get_range(&self.key(name)?, 0..bytes).await {
+            Ok(start) => Ok(Some(start.to_vec())),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(flat(error)),
+        }
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {

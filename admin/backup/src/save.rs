@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use kontiki_admin::text::size;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
@@ -24,7 +24,9 @@ use super::limits::{
     ATTEMPTS_MAX, CATCH_UP_TIMEOUT, DISK_CHECK_BYTES, DISK_RESERVE_BYTES, LARGE_BYTES,
     SNAPSHOT_SILENCE_MAX,
 };
-use super::{Progress, catalog};
+use super::name::now_s;
+use super::settings::{Destination, Exposed, Record};
+use super::{Progress, catalog, share};
 
 /// Starts the name of a backup that is being written.
 pub(crate) const UNFINISHED: &str = ".unfinished-kontiki-backup-";
@@ -33,8 +35,38 @@ pub(crate) struct SaveOptions<'a> {
     pub data_dir: &'a Path,
     pub file: &'a Path,
     pub member: &'a str,
-    pub passphrase: Option<Vec<u8>>,
+    /// It has the passphrase, or says whether a plain backup may leave the machine.
+    pub destination: &'a Destination,
     pub progress: Progress,
+}
+
+impl<'a> SaveOptions<'a> {
+    fn directory(&self) -> &'a Path {
+        let parent = self.file.parent();
+        let parent = parent.filter(|parent| !parent.as_os_str().is_empty());
+        parent.unwrap_or(Path::new("."))
+    }
+}
+
+/// The disk lacks room for a backup.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the disk has {} free, but the backup needs {}{}: free some space, or set --backup-dir",
+    size(self.free),
+    size(self.needed),
+    left_for_store(self.reserve)
+)]
+struct NoRoom {
+    free: u64,
+    needed: u64,
+    reserve: u64,
+}
+
+fn left_for_store(reserve: u64) -> String {
+    match reserve {
+        0 => String::new(),
+        bytes => format!(", and must leave {} for the store", size(bytes)),
+    }
 }
 
 pub(crate) async fn save(
@@ -42,10 +74,12 @@ pub(crate) async fn save(
     mut options: SaveOptions<'_>,
 ) -> Result<Manifest> {
     let file = options.file;
-    let directory = file
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
+    let directory = options.directory();
+    let passphrase = options.destination.passphrase()?;
+    if options.destination.must_stay_local() && share::is_remote(directory, options.data_dir) {
+        bail!(Exposed(directory.display().to_string()));
+    }
+
     durable::create_dir(directory)
         .with_context(|| format!("cannot create {}", directory.display()))?;
     remove_abandoned(directory);
@@ -59,7 +93,13 @@ pub(crate) async fn save(
     for _ in 0..ATTEMPTS_MAX {
         let part = unfinished(directory)
             .with_context(|| format!("cannot write to {}", directory.display()))?;
-        let written = write(store.clone(), part.as_file(), &mut options).await;
+        let written = write(
+            store.clone(),
+            part.as_file(),
+            passphrase.as_deref(),
+            &mut options,
+        )
+        .await;
         let Some(manifest) = written.with_context(|| format!("cannot save {}", file.display()))?
         else {
             continue;
@@ -126,15 +166,11 @@ fn remove_abandoned(directory: &Path) {
 async fn write(
     store: impl StoreTransport,
     file: &File,
+    passphrase: Option<&[u8]>,
     options: &mut SaveOptions<'_>,
 ) -> Result<Option<Manifest>> {
     let data_format = format::open(options.data_dir)?;
-    let mut backup = Backup::create(
-        file.try_clone()?,
-        options.member,
-        data_format,
-        options.passphrase.as_deref(),
-    )?;
+    let mut backup = Backup::create(file.try_clone()?, options.member, data_format, passphrase)?;
     // A backup without the cluster's identity is better than none.
     backup.manifest.cluster = ClusterIdentity::read(options.data_dir)
         .ok()
@@ -169,7 +205,7 @@ async fn write(
 
         let missing = message.blob.len() as u64 + message.remaining_bytes;
         if written >= next_check {
-            check_room(file, options.data_dir, missing, written + missing)?;
+            make_room(file, options, missing, written + missing)?;
             next_check = written + DISK_CHECK_BYTES;
         }
         options.progress.show("saved", written, written + missing);
@@ -203,40 +239,48 @@ fn read_keys(data_dir: &Path) -> Result<Keys> {
     Ok(keys)
 }
 
-/// Fails unless `missing` more bytes of a backup of `total` fit on its disk.
-fn check_room(file: &File, data_dir: &Path, missing: u64, total: u64) -> Result<()> {
+/// Fails unless `missing` more bytes of a backup of `total` fit on its disk, if need be in place of
+/// older backups. Otherwise these would fill a small disk, and be the last for good.
+fn make_room(file: &File, options: &SaveOptions<'_>, missing: u64, total: u64) -> Result<()> {
+    let data_dir = options.data_dir;
+    let Some(lack) = lack_on_disk(file, data_dir, missing, total)? else {
+        return Ok(());
+    };
+
+    let directory = options.directory();
+    let owner = Record::load(data_dir).unwrap_or_default().owner(data_dir);
+    let entries = catalog::in_directory(directory, |file| owner.has_named(file))?;
+    for old in owner.making_room(entries, lack.needed + lack.reserve - lack.free, now_s()) {
+        catalog::delete_file(&directory.join(&old.file))?;
+        tracing::warn!(file = old.location, "pruned a backup early, to make room");
+        options
+            .progress
+            .note(&format!("Deleted {}, to make room.", old.location));
+    }
+
+    lack_on_disk(file, data_dir, missing, total)?.map_or(Ok(()), |lack| Err(lack.into()))
+}
+
+fn lack_on_disk(file: &File, data_dir: &Path, missing: u64, total: u64) -> Result<Option<NoRoom>> {
     let disk = rustix::fs::fstatvfs(file)?;
     // Some network file systems report no sizes.
     if disk.f_blocks == 0 {
-        return Ok(());
+        return Ok(None);
     }
 
     let is_shared = file.metadata()?.dev() == fs::metadata(data_dir)?.dev();
-    has_room(
-        disk.f_bavail.saturating_mul(disk.f_frsize),
-        missing,
-        is_shared.then_some(total),
-    )
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    Ok(lack(free, missing, is_shared.then_some(total)))
 }
 
 /// `store_bytes` is the size of the store, if it is on the same disk.
-fn has_room(free: u64, missing: u64, store_bytes: Option<u64>) -> Result<()> {
+fn lack(free: u64, needed: u64, store_bytes: Option<u64>) -> Option<NoRoom> {
     let reserve = store_bytes.map_or(0, |bytes| bytes + DISK_RESERVE_BYTES);
-    let reserved = if reserve > 0 {
-        format!(", and must leave {} for the store", size(reserve))
-    } else {
-        String::new()
-    };
-    let needs = format!(
-        "the disk has {} free, but the backup needs {}{reserved}",
-        size(free),
-        size(missing)
-    );
-    ensure!(
-        free >= missing + reserve,
-        "{needs}: free some space, or set --backup-dir"
-    );
-    Ok(())
+    (free < needed + reserve).then_some(NoRoom {
+        free,
+        needed,
+        reserve,
+    })
 }
 
 #[cfg(test)]
@@ -246,9 +290,9 @@ mod tests {
     #[test]
     fn a_backup_leaves_room_for_the_store() {
         const GB: u64 = 1 << 30;
-        assert!(has_room(2 * GB, GB, None).is_ok() && has_room(3 * GB, GB, Some(GB)).is_ok());
+        assert!(lack(2 * GB, GB, None).is_none() && lack(3 * GB, GB, Some(GB)).is_none());
         for (free, store_bytes) in [(2 * GB, Some(GB)), (GB - 1, None)] {
-            let error = has_room(free, GB, store_bytes).unwrap_err().to_string();
+            let error = lack(free, GB, store_bytes).unwrap().to_string();
             assert!(error.contains("but the backup needs"), "{error}");
         }
     }

@@ -1,12 +1,12 @@
 //! The backups that each server takes by itself.
 //!
 //! The next one is due an interval after the newest on the disk, so restarts neither skip nor
-//! repeat one. Old backups are pruned only where a new one has arrived.
+//! repeat one. Old backups expire only where a new one has arrived.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use kontiki_admin::{machine, net};
 use kontiki_control::backup_metrics;
 use kontiki_store::edge::{self, EdgeConfig};
@@ -14,11 +14,12 @@ use kontiki_store::member::Member;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::catalog::{self, Name, Reason};
+use super::Progress;
+use super::catalog::{self, Catalog};
 use super::limits::{FIRST_DELAY, METRIC_INTERVAL, RETRY_INTERVAL};
+use super::name::{Name, Reason, now_s};
 use super::save::{SaveOptions, save};
 use super::settings::{Destination, Record};
-use super::{Progress, s3};
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -45,7 +46,7 @@ fn interval(text: &str) -> Result<Duration, String> {
 
 impl Schedule {
     /// Refuses settings with which no backup could succeed. Sends no request.
-    pub fn check(&self) -> Result<()> {
+    pub fn check(&self, data_dir: &Path) -> Result<()> {
         let Destination {
             backup_s3,
             backup_s3_endpoint,
@@ -54,10 +55,9 @@ impl Schedule {
             ..
         } = &self.destination;
         self.destination.resolved()?;
-        let is_encrypted = self.destination.passphrase()?.is_some();
-        if self.destination.bucket()?.is_some() && !is_encrypted {
-            tracing::warn!("{}", s3::UNENCRYPTED);
-        }
+        self.destination.passphrase()?;
+        self.destination.bucket()?;
+        self.destination.ensure_private(data_dir)?;
 
         let has_details = backup_s3_endpoint.is_some() || backup_s3_region.is_some();
         if backup_s3.is_none() && (has_details || backup_s3_credentials_file.is_some()) {
@@ -83,10 +83,11 @@ impl Schedule {
             } else {
                 before.last_error.clone()
             },
+            last_upload: before.last_upload.clone(),
             first_start_unix_s: if before.member.is_some() {
                 before.first_start_unix_s
             } else {
-                catalog::now_s()
+                now_s()
             },
         };
         if record != before {
@@ -143,11 +144,8 @@ impl Runner {
         loop {
             // The directory may be on a network file system that hangs.
             let runner = self.clone();
-            let last = tokio::task::spawn_blocking(move || runner.last())
-                .await
-                .ok()
-                .flatten();
-            let due = last.map(|last| self.due_after(&last));
+            let due = tokio::task::spawn_blocking(move || runner.due()).await;
+            let due = due.ok().flatten();
             let has_failed = self.record.last_error.is_some();
 
             let now = SystemTime::now();
@@ -159,7 +157,7 @@ impl Runner {
             let outcome = tokio::task::spawn_blocking(move || {
                 net::current_thread()?
                     .block_on(stop.run_until_cancelled(runner.catch_up()))
-                    .unwrap_or(Ok(()))
+                    .context("the server is stopping")?
             });
             self.report(outcome.await.context("the backup has panicked").flatten());
             pause = RETRY_INTERVAL;
@@ -170,14 +168,36 @@ impl Runner {
         self.record.destination.directory(&self.data_dir)
     }
 
+    /// The backup from which the schedule counts.
     fn last(&self) -> Option<Name> {
-        self.record
-            .last_scheduled(&self.directory(), &self.data_dir, catalog::now_s())
+        let owner = self.record.owner(&self.data_dir);
+        let entries = catalog::in_directory(&self.directory(), |file| owner.has_named(file));
+        let last = owner.last_scheduled(entries.ok()?, now_s())?;
+
+        // One from before the passphrase was set must not be uploaded.
+        let is_plain = last.manifest()?.encryption.is_none();
+        let has_passphrase = self.record.destination.backup_passphrase_file.is_some();
+        last.name.filter(|_| !(is_plain && has_passphrase))
     }
 
-    fn since_first_start(&self, mut names: Vec<Name>) -> Vec<Name> {
-        names.retain(|name| name.unix_s >= self.record.first_start_unix_s);
-        names
+    /// When there is work to do; `None` without a scheduled backup.
+    fn due(&self) -> Option<SystemTime> {
+        let last = self.last()?;
+        // After a failure, the retry comes with a pause.
+        if self.awaits_upload(&last) && self.record.last_error.is_none() {
+            return Some(SystemTime::now());
+        }
+        Some(self.due_after(&last))
+    }
+
+    fn url(&self, name: &Name) -> Option<String> {
+        let prefix = self.record.destination.backup_s3.as_ref()?;
+        Some(format!("{}/{name}", prefix.trim_end_matches('/')))
+    }
+
+    fn awaits_upload(&self, name: &Name) -> bool {
+        let url = self.url(name);
+        url.is_some() && url != self.record.last_upload
     }
 
     fn due_after(&self, last: &Name) -> SystemTime {
@@ -185,8 +205,8 @@ impl Runner {
     }
 
     /// Takes a backup if one is due, and does what follows it. So a failed upload is repeated
-    /// alone.
-    async fn catch_up(&self) -> Result<()> {
+    /// alone. Returns the latest backup.
+    async fn catch_up(&self) -> Result<Name> {
         let directory = self.directory();
         let latest = match self
             .last()
@@ -196,33 +216,37 @@ impl Runner {
             None => self.take(&directory).await?,
         };
 
-        for old in catalog::expired(
-            self.record.own_backups(&directory, &self.data_dir)?,
-            &latest,
-            self.retention,
-        ) {
-            let file = directory.join(old.to_string());
-            std::fs::remove_file(&file)
-                .with_context(|| format!("cannot prune {}", file.display()))?;
+        self.prune(&Catalog::Directory(directory.clone()), &latest)
+            .await?;
+
+        if let Some(bucket) = self.record.destination.bucket()? {
+            let name = latest.to_string();
+            bucket
+                .upload(&directory.join(&name), &name, Progress::default())
+                .await?;
+            tracing::info!(url = bucket.url(&name), "uploaded a backup");
+            self.prune(&Catalog::Bucket(bucket.into()), &latest).await?;
+        }
+        Ok(latest)
+    }
+
+    async fn prune(&self, catalog: &Catalog, latest: &Name) -> Result<()> {
+        let owner = self.record.owner(&self.data_dir);
+        let is_candidate = |file: &str| {
+            owner.has_named(file) && Name::parse(file).is_some_and(|name| name.is_scheduled())
+        };
+        let entries = catalog.entries(is_candidate).await?;
+
+        // This also tells of a bucket without the right to get, where nothing would ever expire.
+        let arrived = entries.iter().find(|it| it.name.as_ref() == Some(latest));
+        if let Some(entry) = arrived
+            && let Err(error) = &entry.header
+        {
+            bail!("cannot read {} back: {error}", entry.location);
         }
 
-        let Some(bucket) = self.record.destination.bucket()? else {
-            return Ok(());
-        };
-        let name = latest.to_string();
-        bucket
-            .upload(&directory.join(&name), &name, Progress::default())
-            .await?;
-        tracing::info!(url = bucket.url(&name), "uploaded a backup");
-
-        let uploaded = bucket
-            .list()
-            .await?
-            .into_iter()
-            .map(|(name, _)| name)
-            .collect();
-        for old in catalog::expired(self.since_first_start(uploaded), &latest, self.retention) {
-            bucket.delete(&old.to_string()).await?;
+        for old in owner.expired(entries, latest, self.retention) {
+            catalog.delete(&old).await?;
         }
         Ok(())
     }
@@ -230,14 +254,13 @@ impl Runner {
     async fn take(&self, directory: &Path) -> Result<Name> {
         let name = Name::unused(Reason::Scheduled, &self.name, directory);
         let file = &directory.join(name.to_string());
-        let passphrase = self.record.destination.passphrase()?;
         let data_dir = &self.data_dir;
         let progress = Progress::default();
         let options = SaveOptions {
             data_dir,
             file,
             member: &self.name,
-            passphrase,
+            destination: &self.record.destination,
             progress,
         };
 
@@ -251,14 +274,21 @@ impl Runner {
         Ok(name)
     }
 
-    fn report(&mut self, outcome: Result<()>) {
-        let error = outcome.err().map(|error| format!("{error:#}"));
-        if let Some(error) = &error {
-            backup_metrics::count_failure();
-            tracing::error!("the scheduled backup has failed: {error}");
+    fn report(&mut self, outcome: Result<Name>) {
+        let before = self.record.clone();
+        match outcome {
+            Ok(latest) => {
+                self.record.last_error = None;
+                self.record.last_upload = self.url(&latest);
+            }
+            Err(error) => {
+                backup_metrics::count_failure();
+                tracing::error!("the scheduled backup has failed: {error:#}");
+                self.record.last_error = Some(format!("{error:#}"));
+            }
         }
-        if error != self.record.last_error {
-            self.record.last_error = error;
+
+        if self.record != before {
             store(&self.record, &self.data_dir);
         }
     }
@@ -335,7 +365,7 @@ mod tests {
         assert_eq!(catalog::files(&backups).unwrap().len(), 3);
 
         std::fs::write(passphrase, "secret").unwrap();
-        let started = catalog::now_s();
+        let started = now_s();
         for _ in 0..2 {
             let outcome = runner.catch_up().await;
             runner.report(outcome);
@@ -392,6 +422,47 @@ mod tests {
             );
             member.shutdown().await;
         }
+    }
+
+    /// Returns a runner that has just taken a plain backup, and that backup.
+    async fn after_a_backup(data_dir: &Path) -> (Runner, Name) {
+        let runner = Runner {
+            member: crate::tests::member(data_dir).await,
+            name: "a".into(),
+            data_dir: data_dir.into(),
+            interval: Duration::from_secs(3600),
+            retention: 1,
+            record: Record {
+                member: Some("a".into()),
+                ..Record::default()
+            },
+        };
+        let latest = runner.catch_up().await.unwrap();
+        (runner, latest)
+    }
+
+    #[tokio::test]
+    async fn an_upload_that_a_restart_has_interrupted_is_due_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut runner, latest) = after_a_backup(dir.path()).await;
+        runner.record.destination.backup_s3 = Some("s3://bucket".into());
+        assert!(runner.due().unwrap() <= SystemTime::now());
+
+        runner.report(Ok(latest.clone()));
+        runner.record = Record::load(dir.path()).unwrap();
+        assert_eq!(runner.due(), Some(runner.due_after(&latest)));
+        runner.member.shutdown().await;
+    }
+
+    #[tokio::test]
+    async fn a_plain_backup_from_before_the_passphrase_is_not_the_one_to_upload() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut runner, plain) = after_a_backup(dir.path()).await;
+
+        runner.record.destination = crate::tests::encrypting(dir.path(), "secret");
+
+        assert_ne!(runner.catch_up().await.unwrap(), plain);
+        runner.member.shutdown().await;
     }
 
     #[test]

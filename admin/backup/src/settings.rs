@@ -6,12 +6,13 @@ use std::{fs, io};
 
 use anyhow::{Context, Result, ensure};
 use kontiki_data_dir::durable;
+use kontiki_data_dir::identity::ClusterIdentity;
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{self, Name};
 use super::credentials;
-use super::file::Manifest;
+use super::retention::Owner;
 use super::s3::{self, Bucket};
+use super::share;
 use crate::credentials::variable;
 
 pub const RECORD: &str = "backup.json";
@@ -25,6 +26,11 @@ pub struct Destination {
     /// File with the passphrase that encrypts backups. Keep a copy away from the servers.
     #[arg(long, value_name = "FILE")]
     pub backup_passphrase_file: Option<PathBuf>,
+    /// Let backups without a passphrase go to S3 or a network share, and read a plain backup
+    /// despite a passphrase. Whoever can read one controls the cluster.
+    #[arg(long)]
+    #[serde(default)]
+    pub backup_allow_plaintext: bool,
     /// Also keep backups in S3, at s3://BUCKET/PREFIX.
     #[arg(long, value_name = "URL", value_parser = s3::check_url)]
     pub backup_s3: Option<String>,
@@ -40,6 +46,14 @@ pub struct Destination {
     pub backup_s3_credentials_file: Option<PathBuf>,
 }
 
+/// A backup without a passphrase would go to this bucket or network share.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "backups would leave this machine unencrypted, with the cluster's keys, for {0}: set \
+     --backup-passphrase-file, or --backup-allow-plaintext"
+)]
+pub struct Exposed(pub String);
+
 impl Destination {
     /// Takes what is not given from `other`.
     pub(super) fn or(&self, other: &Self) -> Self {
@@ -50,6 +64,7 @@ impl Destination {
             backup_passphrase_file: given
                 .backup_passphrase_file
                 .or(other.backup_passphrase_file),
+            backup_allow_plaintext: given.backup_allow_plaintext || other.backup_allow_plaintext,
             backup_s3: given.backup_s3.or(other.backup_s3),
             backup_s3_endpoint: given.backup_s3_endpoint.or(other.backup_s3_endpoint),
             backup_s3_region: given.backup_s3_region.or(other.backup_s3_region),
@@ -118,6 +133,29 @@ impl Destination {
         Ok(Some(passphrase))
     }
 
+    /// Whether backups are plain, and nobody has asked that they leave the machine so.
+    pub(super) fn must_stay_local(&self) -> bool {
+        self.backup_passphrase_file.is_none() && !self.backup_allow_plaintext
+    }
+
+    /// Fails if the backups of the server in `data_dir` would leave its machine against that rule.
+    pub(super) fn ensure_private(&self, data_dir: &Path) -> Result<(), Exposed> {
+        self.ensure_may_upload()?;
+
+        let directory = self.directory(data_dir);
+        if self.must_stay_local() && share::is_known_to_be_remote(&directory, data_dir) {
+            return Err(Exposed(directory.display().to_string()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn ensure_may_upload(&self) -> Result<(), Exposed> {
+        match &self.backup_s3 {
+            Some(url) if self.must_stay_local() => Err(Exposed(url.clone())),
+            _ => Ok(()),
+        }
+    }
+
     /// Sends no request yet.
     pub(super) fn bucket(&self) -> Result<Option<Bucket>> {
         let Self {
@@ -142,6 +180,9 @@ pub(crate) struct Record {
     pub member: Option<String>,
     pub interval_s: Option<u64>,
     pub last_error: Option<String>,
+    /// The URL of the last scheduled backup that has reached S3. Without it, a restart between a
+    /// backup and its upload would lose the upload.
+    pub last_upload: Option<String>,
     /// When a server first ran in this directory; 0 if that was a release without this field.
     /// Earlier backups with its name are a predecessor's, and may be all that is left of a lost
     /// cluster.
@@ -162,40 +203,13 @@ impl Record {
         }
     }
 
-    /// The backups in `directory` that this server has taken in this cluster. Servers may share a
-    /// directory.
-    pub(super) fn own_backups(&self, directory: &Path, data_dir: &Path) -> Result<Vec<Name>> {
-        let is_foreign = |name: &Name| {
-            Manifest::of_file(&directory.join(name.to_string()))
-                .is_ok_and(|manifest| manifest.is_foreign(data_dir))
-        };
-
-        let mut names = catalog::in_directory(directory)?;
-        names.retain(|name| {
-            self.member
-                .as_ref()
-                .is_some_and(|member| name.is_of(member))
-        });
-        names.retain(|name| name.unix_s >= self.first_start_unix_s && !is_foreign(name));
-        Ok(names)
-    }
-
-    /// The backup from which the schedule counts.
-    pub(super) fn last_scheduled(
-        &self,
-        directory: &Path,
-        data_dir: &Path,
-        now_s: u64,
-    ) -> Option<Name> {
-        // A first start in the future would hide each new backup, so that the next is due at once.
-        // It still limits pruning, because the wrong clock may be the present one.
-        let mut record = self.clone();
-        if record.first_start_unix_s > now_s {
-            record.first_start_unix_s = 0;
+    pub(super) fn owner(&self, data_dir: &Path) -> Owner {
+        let cluster = ClusterIdentity::read(data_dir).ok().flatten();
+        Owner {
+            member: self.member.clone(),
+            cluster: cluster.map(|cluster| cluster.uid),
+            first_start_unix_s: self.first_start_unix_s,
         }
-
-        let names = record.own_backups(directory, data_dir).ok()?;
-        catalog::last_scheduled(&names, self.member.as_ref()?, now_s).cloned()
     }
 
     pub(crate) fn store(&self, data_dir: &Path) -> Result<()> {
@@ -208,6 +222,26 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn s3_needs_a_passphrase_or_the_word_that_plain_text_is_meant() {
+        let dir = tempfile::tempdir().unwrap();
+        let check = |url: Option<&str>, passphrase: Option<&str>, backup_allow_plaintext| {
+            let destination = Destination {
+                backup_s3: url.map(Into::into),
+                backup_passphrase_file: passphrase.map(Into::into),
+                backup_allow_plaintext,
+                ..Destination::default()
+            };
+            let checked = destination.ensure_private(dir.path());
+            checked.map_err(|Exposed(url)| url)
+        };
+
+        assert_eq!(check(Some("s3://b"), None, false), Err("s3://b".to_owned()));
+        assert_eq!(check(Some("s3://b"), Some("file"), false), Ok(()));
+        assert_eq!(check(Some("s3://b"), None, true), Ok(()));
+        assert_eq!(check(None, None, false), Ok(()));
+    }
 
     #[test]
     fn a_passphrase_is_the_same_from_any_editor() {

@@ -8,13 +8,14 @@ use kontiki_data_dir::format;
 use kontiki_rules::text::escaped;
 use kontiki_store::bolt::{Db, Source, trailer};
 
-use super::catalog::{self, Name};
+use super::Progress;
+use super::catalog::Catalog;
 use super::file::{Backup, Keys, Manifest, ensure_own_objects, is_backup, verify_snapshot};
+use super::name::{Name, timestamp};
 use super::s3::{self, Bucket};
 use super::settings::{Destination, Record};
-use super::{Progress, list};
 
-#[derive(clap::Args, Clone, Debug)]
+#[derive(clap::Args, Clone, Debug, Default)]
 #[group(skip)]
 pub(crate) struct Choice {
     /// A backup or a snapshot: its file, its name in `backup list`, or its s3:// URL. A directory
@@ -61,6 +62,15 @@ impl Choice {
         let destination = given.or(&Record::load(data_dir).unwrap_or_default().destination);
         let (location, file) = find(self.backup.as_deref(), &destination, data_dir).await?;
 
+        // Whoever can write to the bucket or the directory can forge a plain file. A server's own
+        // flag is about writing, so only the command's counts.
+        let may_be_plain =
+            destination.backup_passphrase_file.is_none() || given.backup_allow_plaintext;
+        let unproven = format!(
+            "{location} is not encrypted, so the passphrase does not prove where it comes from: if \
+             you trust it, pass --backup-allow-plaintext"
+        );
+
         if !is_backup(&file) {
             let is_snapshot =
                 trailer::is_present(file.metadata()?.len()) && Db::open(&file).is_ok();
@@ -68,6 +78,7 @@ impl Choice {
                 is_snapshot,
                 "{location} is neither a backup nor a complete snapshot"
             );
+            ensure!(may_be_plain, unproven);
             return Ok(Opened {
                 location,
                 contents: Contents::Snapshot(file),
@@ -81,11 +92,7 @@ impl Choice {
             manifest.data_format <= format::NEWEST,
             "{location} has a newer data format: use release {release}"
         );
-        if manifest.encryption.is_none() && destination.backup_passphrase_file.is_some() {
-            eprintln!(
-                "Warning: this backup is not encrypted, so the passphrase does not prove where it comes from."
-            );
-        }
+        ensure!(may_be_plain || manifest.encryption.is_some(), unproven);
         Ok(Opened {
             location,
             contents: Contents::Backup(Box::new(backup)),
@@ -111,7 +118,7 @@ impl Opened {
                 let contents = backup.contents();
                 let keys = Some(contents.keys().context(location.clone())?);
                 let member = escaped(&manifest.member);
-                let time = catalog::timestamp(manifest.unix_s);
+                let time = timestamp(manifest.unix_s);
                 let title = format!("{location}, taken on {member} at {time}");
                 Ok(Input {
                     snapshot: Box::new(contents),
@@ -135,7 +142,7 @@ async fn find(
             backup_s3: Some(s3::check_url(url)?),
             ..destination.clone()
         };
-        return download(&remote.bucket()?.expect("it has a URL"), "", data_dir).await;
+        return download(remote.bucket()?.expect("it has a URL"), "", data_dir).await;
     }
 
     let directory = destination.directory(data_dir);
@@ -148,7 +155,7 @@ async fn find(
             .transpose()?
             .flatten()
         {
-            Some(bucket) => return download(&bucket, name, data_dir).await,
+            Some(bucket) => return download(bucket, name, data_dir).await,
             None => bail!(
                 "there is no file {name}, neither here nor in {}",
                 directory.display()
@@ -163,11 +170,8 @@ async fn find(
                 path.display()
             )
         };
-        path.join(
-            &list::newest(&list::local(&path)?)?
-                .with_context(missing)?
-                .name,
-        )
+        let newest = Catalog::Directory(path.clone()).newest().await?;
+        path.join(newest.with_context(missing)?.file)
     } else {
         path
     };
@@ -178,17 +182,14 @@ async fn find(
 
 /// Fetches `name`. The empty name is the bucket's prefix: an object, or else the newest backup
 /// below it.
-async fn download(bucket: &Bucket, name: &str, data_dir: &Path) -> Result<(String, File)> {
+async fn download(bucket: Bucket, name: &str, data_dir: &Path) -> Result<(String, File)> {
     // Some servers present a prefix as an empty object.
     let (name, size) = match bucket.size(name).await?.filter(|size| *size > 0) {
         Some(size) => (name.to_owned(), size),
         None if name.is_empty() => {
-            let newest = bucket
-                .list()
-                .await?
-                .pop()
-                .with_context(|| format!("no backup at {}", bucket.url("")))?;
-            (newest.0.to_string(), newest.1)
+            let newest = Catalog::Bucket(bucket.clone().into()).newest().await?;
+            let newest = newest.with_context(|| format!("no backup at {}", bucket.url("")))?;
+            (newest.file, newest.bytes)
         }
         None => bail!("no backup at {}", bucket.url(name)),
     };

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use kontiki_data_dir::{durable, format, identity};
 use kontiki_store::config::values::Values;
 
-use super::catalog;
+use super::name::{now_s, timestamp};
 
 const BUILDING: &str = "restore.building";
 const READY: &str = "restore.ready";
@@ -99,10 +99,10 @@ fn swap(data_dir: &Path) -> io::Result<Option<PathBuf>> {
     let name = |unix_s| {
         format!(
             "before-restore-{}",
-            catalog::timestamp(unix_s).strftime("%Y%m%dT%H%M%SZ")
+            timestamp(unix_s).strftime("%Y%m%dT%H%M%SZ")
         )
     };
-    let mut names = (catalog::now_s()..).map(|unix_s| data_dir.join(name(unix_s)));
+    let mut names = (now_s()..).map(|unix_s| data_dir.join(name(unix_s)));
     let aside = names
         .find(|aside| !aside.exists())
         .expect("time does not end");

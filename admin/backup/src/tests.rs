@@ -35,14 +35,23 @@ pub(super) async fn member(data_dir: &Path) -> Member {
     member
 }
 
+pub(super) fn encrypting(dir: &Path, passphrase: &str) -> Destination {
+    let file = dir.join("passphrase");
+    fs::write(&file, passphrase).unwrap();
+    Destination {
+        backup_passphrase_file: Some(file),
+        ..Destination::default()
+    }
+}
+
 async fn saved(data_dir: &Path, passphrase: Option<&str>) -> Vec<u8> {
     let (member, file) = (member(data_dir).await, &data_dir.join("backups/mine"));
-    let passphrase = passphrase.map(Vec::from);
+    let destination = passphrase.map_or_else(Destination::default, |it| encrypting(data_dir, it));
     let order = SaveOptions {
         data_dir,
         file,
         member: "a",
-        passphrase,
+        destination: &destination,
         progress: Progress::default(),
     };
     save::save(edge::embedded(member.clone(), EdgeConfig::default()), order)
@@ -110,18 +119,19 @@ async fn an_encrypted_backup_needs_its_passphrase() {
     assert!(!String::from_utf8_lossy(&bytes).contains(&kontiki_encodings::bytes::encode(KEY)));
 }
 
-#[test]
-fn a_first_start_in_the_future_does_not_hide_backups_from_the_schedule() {
+#[tokio::test]
+async fn a_passphrase_refuses_a_plain_backup_until_that_is_allowed() {
     let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    let name = crate::catalog::Name::unused(crate::catalog::Reason::Scheduled, "a", dir);
-    std::fs::write(dir.join(name.to_string()), "").unwrap();
-    let record = crate::settings::Record {
-        member: Some("a".to_owned()),
-        first_start_unix_s: name.unix_s + 1000,
-        ..Default::default()
-    };
+    saved(dir.path(), None).await;
+    let mut given = encrypting(dir.path(), "secret");
+    let newest = source::Choice::default();
 
-    assert_eq!(record.last_scheduled(dir, dir, name.unix_s + 2000), None);
-    assert_eq!(record.last_scheduled(dir, dir, name.unix_s), Some(name));
+    let refusal = newest.open(&given, dir.path()).await.err().unwrap();
+    assert!(
+        refusal.to_string().contains("is not encrypted"),
+        "{refusal}"
+    );
+
+    given.backup_allow_plaintext = true;
+    newest.open(&given, dir.path()).await.unwrap();
 }

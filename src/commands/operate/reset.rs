@@ -17,6 +17,7 @@ use anyhow::{Context, Result, bail};
 use kontiki_admin::confirm::Confirm;
 use kontiki_admin::text::print;
 use kontiki_admin::{local, net};
+use kontiki_backup::Disposal;
 use kontiki_data_dir::{durable, format};
 use kontiki_node_agent::agent::{self, erase};
 use kontiki_rules::text::escaped;
@@ -38,7 +39,7 @@ pub struct Arguments {
     /// Data directory of `kontiki up`, of a server or of a node agent.
     #[arg(long, value_name = "DIR", default_value = kontiki_admin::layout::UP_DIR)]
     data_dir: PathBuf,
-    /// Delete only the server, so that it can join again. Pods and volumes stay.
+    /// Delete only the server, so that it can join again. Pods, volumes and manual backups stay.
     #[arg(long, conflicts_with = "keep_data")]
     server: bool,
     /// Remove pods, links, rules and cgroups, but stay in the cluster and keep store, backups,
@@ -176,7 +177,7 @@ impl Arguments {
                 .context("cannot turn off IP forwarding")?;
             if !self.keep_data {
                 erase::erase_pods(&config, footprint.before.lacked_kubelet_dir)?;
-                delete(dir, kontiki_admin::layout::AGENT)?;
+                delete(dir, kontiki_admin::layout::AGENT, self.disposal())?;
             }
         }
 
@@ -191,7 +192,7 @@ impl Arguments {
         found
             .server
             .iter()
-            .try_for_each(|dir| delete(dir, kontiki_admin::layout::SERVER))?;
+            .try_for_each(|dir| delete(dir, kontiki_admin::layout::SERVER, self.disposal()))?;
         remove_if_empty(found.root.as_deref());
         self.remove_mount_marks();
 
@@ -205,6 +206,15 @@ impl Arguments {
             ));
         }
         Ok(())
+    }
+
+    /// A server that joins again saves new scheduled backups, but nothing replaces a manual one.
+    fn disposal(&self) -> Disposal {
+        if self.server {
+            Disposal::Scheduled
+        } else {
+            Disposal::All
+        }
     }
 
     /// Removes the marks, which would keep the machine from founding a cluster.
@@ -232,7 +242,7 @@ impl Arguments {
             );
             if !self.keep_data {
                 let Contents { volumes, kept, .. } =
-                    Contents::of(dir, kontiki_admin::layout::AGENT);
+                    Contents::of(dir, kontiki_admin::layout::AGENT, self.disposal());
                 steps.push(format!(
                     "Delete the node's files in {}, with images and the logs of pods",
                     dir.display()
@@ -251,7 +261,8 @@ impl Arguments {
         if !self.keep_data
             && let Some(dir) = &found.server
         {
-            let Contents { backups, kept, .. } = Contents::of(dir, kontiki_admin::layout::SERVER);
+            let Contents { backups, kept, .. } =
+                Contents::of(dir, kontiki_admin::layout::SERVER, self.disposal());
             steps.push(format!(
                 "Delete the server's files in {}: the store, the keys, and backups ({backups})",
                 dir.display()
@@ -275,7 +286,7 @@ impl Arguments {
 fn keep(kept: &[PathBuf]) -> Vec<String> {
     listed(
         &kept.iter().map(|path| path.display()).collect::<Vec<_>>(),
-        |path| format!("Keep {path}, which is mounted or not this machine's own"),
+        |path| format!("Keep {path}, which is mounted, a manual backup, or not this machine's own"),
         "Keep",
         "more such files",
     )
@@ -288,7 +299,7 @@ fn listed<T>(paths: &[T], step: impl Fn(&T) -> String, verb: &str, others: &str)
     shown.iter().map(step).chain(further).collect()
 }
 
-fn delete(dir: &Path, role: &str) -> Result<()> {
+fn delete(dir: &Path, role: &str, disposal: Disposal) -> Result<()> {
     print(format!("Deleting {}\n", dir.display()));
     // On a full disk the mark finds room only later, and is not worth a failure.
     let _ = durable::write(&dir.join(local::BEING_RESET), role.as_bytes());
@@ -306,7 +317,7 @@ fn delete(dir: &Path, role: &str) -> Result<()> {
         .filter(is_log)
         .try_for_each(|file| erase::remove(&file))?;
 
-    let Contents { own, folders, .. } = Contents::of(dir, role);
+    let Contents { own, folders, .. } = Contents::of(dir, role, disposal);
     own.iter().try_for_each(|path| erase::remove(path))?;
     folders
         .iter()
@@ -357,7 +368,7 @@ mod tests {
             server.path().join(kontiki_admin::layout::WAL_LINK),
         )
         .unwrap();
-        delete(server.path(), kontiki_admin::layout::SERVER).unwrap();
+        delete(server.path(), kontiki_admin::layout::SERVER, Disposal::All).unwrap();
 
         assert_eq!(
             (entries(outside.path()), server.path().exists()),
@@ -383,11 +394,35 @@ mod tests {
         )
         .unwrap();
 
-        delete(server.path(), kontiki_admin::layout::SERVER).unwrap();
+        delete(server.path(), kontiki_admin::layout::SERVER, Disposal::All).unwrap();
         assert_eq!(
             (entries(server.path()), named.is_dir()),
             (vec![server.path().join("kept")], true)
         );
+    }
+
+    #[test]
+    fn a_server_that_joins_again_keeps_all_backups_but_the_scheduled_ones() {
+        let server = tempfile::tempdir().unwrap();
+        let backups = server.path().join("backups");
+        fs::create_dir(&backups).unwrap();
+        fs::write(
+            server.path().join(kontiki_backup::RECORD),
+            r#"{"member": "a"}"#,
+        )
+        .unwrap();
+        let files = ["manual", "recover", "scheduled"]
+            .map(|reason| backups.join(format!("{reason}-a-20200101T000000Z.backup")));
+        files.iter().for_each(|file| fs::write(file, "").unwrap());
+
+        delete(
+            server.path(),
+            kontiki_admin::layout::SERVER,
+            Disposal::Scheduled,
+        )
+        .unwrap();
+
+        assert_eq!(entries(&backups), files[..2]);
     }
 
     #[test]
@@ -437,7 +472,7 @@ mod tests {
                 fs::write(file, "").unwrap();
             }
 
-            delete(dir.path(), role).unwrap();
+            delete(dir.path(), role, Disposal::All).unwrap();
             let left = Vec::from_iter(
                 own.iter()
                     .chain(foreign)

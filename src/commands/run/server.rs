@@ -192,7 +192,7 @@ impl Arguments {
             .endpoint(&data_dir, self.control.end_with_parent, &shutdown)?;
         let host_name = net::host_name()?;
         let place = AdvertisedAddress::find(&self.place, self.join.url(), &data_dir, &shutdown)?;
-        self.backup.check()?;
+        self.backup.check(&data_dir)?;
 
         let stop_store = CancellationToken::new();
         // A new directory is created, and locked, only once the server has been admitted.

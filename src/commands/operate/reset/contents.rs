@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use kontiki_admin::layout::{ADDRESS_FILE, CREDENTIALS, LOST_ADDRESS_FILE, WAL_LINK};
 use kontiki_admin::{ballast, local};
-use kontiki_backup;
+use kontiki_backup::{self, Disposal};
 use kontiki_data_dir::identity;
 
 use super::entries;
@@ -85,11 +85,11 @@ pub struct Contents {
 }
 
 impl Contents {
-    pub fn of(dir: &Path, role: &str) -> Self {
+    pub fn of(dir: &Path, role: &str, disposal: Disposal) -> Self {
         let mut contents = Self::default();
         for entry in entries(dir) {
             if role == kontiki_admin::layout::SERVER {
-                contents.add_of_server(dir, entry)
+                contents.add_of_server(dir, entry, disposal)
             } else {
                 contents.add_of_agent(entry)
             }
@@ -108,7 +108,7 @@ impl Contents {
         contents
     }
 
-    fn add_of_server(&mut self, dir: &Path, entry: PathBuf) {
+    fn add_of_server(&mut self, dir: &Path, entry: PathBuf, disposal: Disposal) {
         match name(&entry) {
             // Also on a disk of their own: a server cannot join again while it has its old store or
             // keys.
@@ -117,7 +117,7 @@ impl Contents {
             }
             "pki" => self.own.push(entry),
             "backups" if is_directory(&entry) && !may_be_mount_point(&entry) => {
-                let disposable = kontiki_backup::disposable(dir);
+                let disposable = kontiki_backup::disposable(dir, disposal);
                 self.backups = disposable.len();
                 self.descend(entry, |path| disposable.iter().any(|file| file == path));
             }
