@@ -4,12 +4,15 @@
 //! Under systemd it is a transient unit. The unit of a server may not write to `/usr`, and systemd
 //! would kill the helper together with a server that fails.
 
+use std::ffi::OsStr;
 use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::ValueEnum as _;
+use kontiki_backup::Exposed;
 
 use super::files::{Entry, Files, Order};
 use super::guard::QuorumCheck;
@@ -43,6 +46,9 @@ pub(super) enum Task {
 
 pub fn run(arguments: &Arguments, is_needed_for_quorum: QuorumCheck) -> Result<()> {
     let (Some(task), Some(data_dir)) = (arguments.task, arguments.data_dir.clone()) else {
+        if let Some(files) = staged_by_parent() {
+            check_settings(&files)?;
+        }
         println!("{}", serde_json::to_string(&Release::own())?);
         return Ok(());
     };
@@ -62,6 +68,41 @@ pub fn run(arguments: &Arguments, is_needed_for_quorum: QuorumCheck) -> Result<(
             logging::text("info")?;
             guard::run(&files, &order, is_needed_for_quorum)?;
         }
+    }
+    Ok(())
+}
+
+/// Returns the files of the service for which this program is being staged, if it is.
+///
+/// Only the new program knows which settings it refuses. The installed one passes it no argument,
+/// since a program of another release might not know that.
+fn staged_by_parent() -> Option<Files> {
+    let parent = std::os::unix::process::parent_id();
+    let line = fs::read(format!("/proc/{parent}/cmdline")).ok()?;
+    let words: Vec<&[u8]> = line.split(|byte| *byte == 0).collect();
+
+    match words[..] {
+        [_, command, b"stage", data_dir, ..] if command == COMMAND.as_bytes() => Some(Files {
+            data_dir: OsStr::from_bytes(data_dir).into(),
+        }),
+        _ => None,
+    }
+}
+
+/// Fails if the service would not start with this program.
+fn check_settings(files: &Files) -> Result<()> {
+    let order: Order = files.read(Entry::Order)?.context("there is no order")?;
+
+    // The service is a server, or `kontiki up` with a server below it.
+    let dir = order.service.dir;
+    for data_dir in [dir.join(kontiki_admin::layout::SERVER), dir] {
+        // The installed program does not know the other remedy, and would not start with it.
+        kontiki_backup::check_recorded(&data_dir).map_err(|Exposed(destination)| {
+            anyhow!(
+                "this release sends no unencrypted backups to {destination}: set \
+                 backup-passphrase-file and restart the server, before you upgrade"
+            )
+        })?;
     }
     Ok(())
 }

@@ -53,6 +53,16 @@ fn an_unfit_package_and_a_dry_run_change_nothing() {
     );
     assert!(!programs::staging_dir(first).exists());
 
+    // The record of a server whose release lets plain backups go to S3.
+    first.succeed(r#"echo '{"backup_s3": "s3://plain"}' >/var/lib/kontiki/server/backup.json"#);
+    let strict = file("strict");
+    fs::write(&strict, format!("#!/bin/sh\nexec '{KONTIKI}' \"$@\"\n")).unwrap();
+    programs::write_checksum(&strict);
+    assert_says(
+        &refusal(first, &command(&strict, "")),
+        "sends no unencrypted backups to s3://plain",
+    );
+
     assert_eq!(programs::inode(first), installed);
     assert!(!first.logged("server").contains("upgrade: restarting"));
     assert!(!first.succeed("kontiki backup list").contains("manual"));
