@@ -154,6 +154,27 @@ fn a_namespace_comes_over_and_a_second_run_brings_what_has_changed() {
     assert_eq!(new.field("configmap/taken", ".data.by"), "target");
     assert_eq!(new.field("pvc/data", ".status.phase"), "Bound");
 
+    // What the target's controllers have done is no change of a copy. A user's edit is one.
+    old.run(&[
+        "label",
+        "deployment/web",
+        "service/web",
+        "secret/password",
+        "moved=yes",
+    ]);
+    old.run(&["patch", "configmap/settings", "-p", "data: {colour: green}"]);
+    new.run(&["patch", "configmap/settings", "-p", "data: {colour: white}"]);
+    let error = refusal(&mut import(&source, &target, "--namespace=shop"));
+    assert!(error.contains("pass --accept conflicts"), "{error}");
+    succeed(import(&source, &target, "--namespace=shop").arg("--accept=conflicts"));
+    assert_eq!(new.field("configmap/settings", ".data.colour"), "white");
+    for object in ["deployment/web", "service/web", "secret/password"] {
+        assert_eq!(new.field(object, ".metadata.labels.moved"), "yes");
+    }
+    let report = import(&source, &target, "--dry-run").output().unwrap();
+    let report = text(&report.stdout);
+    assert!(report.contains(" 0 to update"), "{report}");
+
     // The field managers have come along, or this apply would conflict with the import.
     let service = SOURCE.split("---").find(|it| it.contains("kind: Service"));
     apply(&new, &service.unwrap().replace("30080", "30081"));

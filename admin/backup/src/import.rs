@@ -55,9 +55,6 @@ pub struct Options {
     /// --kubernetes-dir].
     #[arg(long, value_name = "DIR")]
     manifests: Option<PathBuf>,
-    /// Comma-separated names from the report: go on without these flags, plugins or objects.
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    accept: Vec<String>,
     /// Name of the server [default: the host name].
     #[arg(long)]
     name: Option<String>,
@@ -96,13 +93,14 @@ impl Options {
     pub fn run(
         &self,
         snapshot: &Path,
+        accepted: &[String],
         confirm: Option<Confirm>,
         check: &dyn Fn(&Path) -> Result<()>,
     ) -> Result<()> {
         let source = snapshot::open(snapshot)?;
         let db = Db::open(&source.file)?;
         let live = LiveKeys::of(&db)?;
-        let mut plan = self.plan(&live, check)?;
+        let mut plan = self.plan(&live, accepted, check)?;
         if !source.has_checksum {
             plan.report.warn(snapshot::NO_CHECKSUM.to_owned());
         }
@@ -128,12 +126,17 @@ impl Options {
         Ok(())
     }
 
-    fn plan(&self, live: &LiveKeys<'_, File>, check: &dyn Fn(&Path) -> Result<()>) -> Result<Plan> {
+    fn plan(
+        &self,
+        live: &LiveKeys<'_, File>,
+        accepted: &[String],
+        check: &dyn Fn(&Path) -> Result<()>,
+    ) -> Result<Plan> {
         let default = self.kubernetes_dir.join("manifests");
         let manifests = self.manifests.as_ref().unwrap_or(&default);
         let control_plane = ControlPlane::read(manifests, &self.kubernetes_dir)?;
 
-        let mut report = Report::accepting(&self.accept);
+        let mut report = Report::accepting(accepted);
         let mut settings = flags::translate(&control_plane, &mut report)?;
         let keys = Keys::read(&control_plane, &mut settings, &mut report)?;
 

@@ -73,7 +73,6 @@ pub(crate) enum Change {
     AddressTaken {
         address: String,
     },
-    AfterPods,
     BuiltInProxy,
     DataMissing {
         volume: String,
@@ -88,6 +87,7 @@ pub(crate) enum Change {
         port: i32,
     },
     NotDefault,
+    NotScaledDown,
     OwnerLost {
         owner: String,
     },
@@ -96,11 +96,10 @@ pub(crate) enum Change {
     RolloutReverted {
         pods: i64,
     },
-    RunsInBoth,
     SharedVolume {
         driver: Option<String>,
     },
-    StartsOver,
+    Suspended,
     VolumeInUse {
         volume: String,
     },
@@ -118,9 +117,6 @@ impl Display for Change {
             }
             Self::AddressTaken { address } => {
                 write!(out, "loses cluster IP {address}, which is not available")
-            }
-            Self::AfterPods => {
-                out.write_str("comes last, so pods that start earlier are not mutated")
             }
             Self::BuiltInProxy => out.write_str("is served by the built-in proxy, not by Traefik"),
             Self::DataMissing { volume, location } => {
@@ -150,6 +146,9 @@ impl Display for Change {
             Self::NotDefault => {
                 out.write_str("is no longer the default, because the target has one")
             }
+            Self::NotScaledDown => {
+                out.write_str("keeps its replicas, although the source has scaled it to 0")
+            }
             Self::OwnerLost { owner } => {
                 write!(out, "loses its owner {owner}, which is not copied")
             }
@@ -163,14 +162,15 @@ impl Display for Change {
                 out,
                 "starts all pods from its OLD template, although {pods} have the new one; delete those again"
             ),
-            Self::RunsInBoth => out.write_str("runs in both clusters until you suspend one"),
             Self::SharedVolume { driver } => {
                 out.write_str("shares its data with the source, so its reclaim policy is Retain")?;
                 driver
                     .iter()
                     .try_for_each(|it| write!(out, "; it needs the CSI driver {it}"))
             }
-            Self::StartsOver => out.write_str("has not finished, and starts from the beginning"),
+            Self::Suspended => {
+                out.write_str("arrives suspended; resume it once it has stopped in the source")
+            }
             Self::VolumeInUse { volume } => write!(
                 out,
                 "stays Pending while the source uses {volume}; stop its pods there, and import again"

@@ -22,6 +22,7 @@ mod discovery;
 mod driver;
 mod k3s;
 mod limits;
+mod loss;
 mod mark;
 mod needs;
 mod object;
@@ -54,7 +55,7 @@ pub struct Plan {
     decisions: Decisions,
 }
 
-/// Reads both clusters, and changes neither.
+/// Reads both clusters, and changes neither. `accepted` has the names of losses in the report.
 ///
 /// # Errors
 /// If a cluster does not answer, both are the same, or the source lacks a chosen namespace. A kind
@@ -63,12 +64,14 @@ pub async fn plan(
     source: kube::Client,
     target: kube::Client,
     options: &Options,
+    accepted: &[String],
 ) -> anyhow::Result<Plan> {
     let chosen = options.namespaces.iter().cloned().collect();
     let reading = Box::pin(driver::read(source, target.clone(), chosen));
     let clusters = reading.await?;
 
     let mut decisions = plan::decide(&clusters.source, &clusters.target);
+    decisions.accepted = accepted.iter().map(|it| it.trim().to_owned()).collect();
     decisions.objections = Box::pin(driver::try_creations(&target, &decisions.steps)).await?;
     Ok(Plan { target, decisions })
 }
@@ -77,6 +80,14 @@ impl Plan {
     /// Whether there is nothing to write.
     pub fn is_empty(&self) -> bool {
         self.decisions.steps.is_empty()
+    }
+
+    /// The names of the losses that the user has yet to accept.
+    pub fn unaccepted(&self) -> Vec<&'static str> {
+        let names = self.decisions.losses.keys().map(|loss| loss.name());
+        names
+            .filter(|name| !self.decisions.accepted.contains(*name))
+            .collect()
     }
 
     /// Whether all kinds could be read, and every object has passed its trial in the target.

@@ -10,9 +10,10 @@ use kontiki_rules::keywords::{ClaimPhase, Keyword};
 
 use crate::clusters::{Outlook, Source, Target};
 use crate::difference::{Change, Reason};
+use crate::loss::Loss;
 use crate::object::{Key, Kind, Object};
 use crate::order::Stage;
-use crate::rewrite::{Rewritten, rewrite};
+use crate::rewrite::{Rewritten, not_scaled_down, rewrite};
 use crate::select::{Selection, select};
 use crate::services::Allocations;
 use crate::volumes::Volumes;
@@ -32,6 +33,9 @@ pub(crate) struct Decisions {
     pub up_to_date: usize,
     pub changes: Vec<(Key, Change)>,
     pub left_out: BTreeMap<Key, Reason>,
+    pub losses: BTreeMap<Loss, Vec<Key>>,
+    /// The names that the user has passed to `--accept`.
+    pub accepted: BTreeSet<String>,
     pub unread: BTreeMap<String, String>,
     pub aggregated: BTreeSet<String>,
     /// The objects that have not passed their trial in the target.
@@ -96,11 +100,17 @@ pub(crate) fn decide(source: &Source, target: &Target) -> Decisions {
 
     let mut decisions = Decisions {
         cluster: source.cluster.clone(),
-        left_out,
         unread: source.unread.clone(),
         aggregated: source.aggregated.clone(),
         ..Decisions::default()
     };
+    for (key, reason) in &left_out {
+        if !target.objects.contains_key(key) {
+            decisions.lose(key, Loss::by_leaving_out(&source.objects[key], *reason));
+        }
+    }
+    decisions.left_out = left_out;
+
     for original in copied {
         planner.decide(original, &mut decisions);
     }
@@ -124,8 +134,17 @@ impl Planner<'_> {
             decisions.note(&key, self.volumes.waiting(original, &self.outlook));
         }
 
+        let kept = present.and_then(|present| not_scaled_down(original, present));
+        decisions.note(&key, kept.is_some().then_some(Change::NotScaledDown));
+        let original = kept.as_ref().unwrap_or(original);
+
         let owners = self.owners(original);
         match action(original, present, &owners.kept) {
+            Some(Action::Update)
+                if present.is_some_and(|it| mark::is_edited(it, original.uid())) =>
+            {
+                decisions.lose(&key, Some(Loss::Conflicts));
+            }
             Some(action) => self.add_step(action, original, owners, decisions),
             None if present.is_some_and(|it| is_outdated(it, original)) => {
                 decisions.left_out.insert(key, Reason::NeverUpdated);
@@ -142,7 +161,11 @@ impl Planner<'_> {
         decisions: &mut Decisions,
     ) {
         let key = original.key();
-        let Rewritten { mut copy, changes } = rewrite(original, &self.target.objects);
+        let Rewritten {
+            mut copy,
+            mut changes,
+        } = rewrite(original, &self.target.objects);
+        changes.retain(|change| action == Action::Create || *change != Change::Suspended);
         decisions.note(&key, changes);
 
         let mut stage = Stage::of(original);
@@ -167,6 +190,7 @@ impl Planner<'_> {
             .filter(|earlier| present.is_none_or(|it| mark::is_current(it, earlier)));
         if action == Action::Create {
             decisions.note(&key, rollout::change(original, source));
+            decisions.lose(&key, Loss::by_creating(original));
         }
 
         // A definition is the only object that is selected without the Service that it calls.
@@ -214,6 +238,12 @@ impl Decisions {
     fn note(&mut self, key: &Key, changes: impl IntoIterator<Item = Change>) {
         let changes = changes.into_iter().map(|change| (key.clone(), change));
         self.changes.extend(changes);
+    }
+
+    fn lose(&mut self, key: &Key, loss: Option<Loss>) {
+        if let Some(loss) = loss {
+            self.losses.entry(loss).or_default().push(key.clone());
+        }
     }
 }
 

@@ -44,7 +44,18 @@ impl Display for Decisions {
             "NOT CHECKED, because the target could not answer",
             unchecked,
         )?;
-        section(out, "WOULD BE REFUSED by the target", refused)
+        section(out, "WOULD BE REFUSED by the target", refused)?;
+
+        for (loss, keys) in &self.losses {
+            let verdict = if self.accepted.contains(loss.name()) {
+                "Lost, as you have accepted"
+            } else {
+                "WOULD BE LOST"
+            };
+            let title = format!("{verdict}: {} ({})", loss.name(), loss.text());
+            section(out, &title, keys)?;
+        }
+        Ok(())
     }
 }
 

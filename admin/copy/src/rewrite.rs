@@ -28,9 +28,7 @@ pub(crate) fn rewrite(original: &Object, target: &Objects) -> Rewritten {
 
     match original.kind() {
         Kind::Claim => volumes::rewrite_claim(&mut copy),
-        Kind::CronJob if original.fields["spec"]["suspend"] != true => {
-            changes.push(Change::RunsInBoth);
-        }
+        Kind::CronJob => changes.extend(suspend(&mut copy)),
         Kind::Definition if k3s::is_packaged(original) => changes.push(Change::WithoutAddOn),
         Kind::IngressClass => {
             changes.extend(serve_built_in(&mut copy, target));
@@ -40,8 +38,10 @@ pub(crate) fn rewrite(original: &Object, target: &Objects) -> Rewritten {
                 target,
             ));
         }
-        Kind::Job => changes.extend(rewrite_job(&mut copy, original)),
-        Kind::MutatingWebhooks => changes.push(Change::AfterPods),
+        Kind::Job => {
+            rewrite_job(&mut copy);
+            changes.extend(suspend(&mut copy));
+        }
         Kind::Pod => rewrite_pod(&mut copy),
         // The Deployment scales a ReplicaSet after adopting it. So no pod of an old revision starts.
         Kind::ReplicaSet if original.is_revision() => copy.fields["spec"]["replicas"] = 0.into(),
@@ -64,7 +64,26 @@ pub(crate) fn replacing(copy: &Object, present: &Object) -> Object {
         annotations: update.metadata.annotations,
         ..present.metadata.clone()
     };
+
+    // Only the user knows in which cluster it is to run by now.
+    if copy.kind() == Kind::CronJob {
+        update.fields["spec"]["suspend"] = (present.fields["spec"]["suspend"] == true).into();
+    }
     update
+}
+
+/// Returns the original with the replicas of its copy, if the source has scaled it to 0. That is
+/// how the old cluster is wound down, and must not stop the new one.
+pub(crate) fn not_scaled_down(original: &Object, present: &Object) -> Option<Object> {
+    let replicas = |it: &Object| it.read::<i64>("/spec/replicas");
+    let kept = replicas(present).filter(|count| *count > 0 && replicas(original) == Some(0))?;
+    if original.is_revision() {
+        return None;
+    }
+
+    let mut original = original.clone();
+    original.fields["spec"]["replicas"] = kept.into();
+    Some(original)
 }
 
 /// Returns the object without its status, and without the metadata that a cluster assigns.
@@ -88,7 +107,13 @@ fn bare(original: &Object) -> Object {
     copy
 }
 
-fn rewrite_job(job: &mut Object, original: &Object) -> Option<Change> {
+/// Keeps a Job or a CronJob from doing its work in both clusters.
+fn suspend(copy: &mut Object) -> Option<Change> {
+    let before = std::mem::replace(&mut copy.fields["spec"]["suspend"], true.into());
+    (before != true).then_some(Change::Suspended)
+}
+
+fn rewrite_job(job: &mut Object) {
     if job.fields["spec"]["manualSelector"] != true {
         job.remove("/spec", "selector");
         for label in JOB_UID_LABELS {
@@ -98,9 +123,6 @@ fn rewrite_job(job: &mut Object, original: &Object) -> Option<Change> {
             }
         }
     }
-
-    let has_started = original.text("/status/startTime").is_some();
-    has_started.then_some(Change::StartsOver)
 }
 
 /// Removes what the scheduler, admission and `kubectl debug` have added.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use kontiki_admin::confirm::Confirm;
 use kontiki_admin::kubeconfig::Source;
 use kontiki_admin::net;
@@ -27,6 +27,9 @@ pub struct Arguments {
     /// Only print the report.
     #[arg(long)]
     dry_run: bool,
+    /// Comma-separated names from the report: go on with these losses.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    accept: Vec<String>,
     #[command(flatten)]
     confirm: Confirm,
     #[command(flatten, next_help_heading = OF_SNAPSHOT)]
@@ -49,7 +52,9 @@ pub fn run(arguments: &Arguments, check: &dyn Fn(&Path) -> Result<()>) -> Result
         Some(snapshot) => {
             let confirm = (!arguments.dry_run).then_some(arguments.confirm);
             let check = |file: &Path| check(file).map_err(mark_network_error);
-            arguments.kubeadm.run(snapshot, confirm, &check)
+            arguments
+                .kubeadm
+                .run(snapshot, &arguments.accept, confirm, &check)
         }
         None => net::current_thread()?.block_on(arguments.copy()),
     }
@@ -79,7 +84,14 @@ impl Arguments {
         let target = self.target.choose()?;
         target.announce();
 
-        let plan = kontiki_copy::plan(source, target.client().await?, &self.copy).await?;
+        let plan =
+            kontiki_copy::plan(source, target.client().await?, &self.copy, &self.accept).await?;
+        let unaccepted = plan.unaccepted().join(",");
+        if !unaccepted.is_empty() {
+            println!("{plan}");
+            bail!("nothing was changed. To go on with these losses, pass --accept {unaccepted}");
+        }
+
         if self.dry_run {
             println!("{plan}\nThis was a dry run: nothing was changed.");
             ensure!(

@@ -1,8 +1,9 @@
 //! Writes a plan to the target, stage by stage.
 //!
-//! A copy takes up to three writes: the object, its field managers, and the references to owners
-//! that come later. A creation cannot set the managers, because it makes its author the manager of
-//! every field. The next plan notices which write is missing, so a run may end anywhere.
+//! A copy takes up to three writes: the object; its field managers, with a mark of what the target
+//! has stored; and the references to owners that come later. A creation cannot set the managers,
+//! because it makes its author the manager of every field. The next plan notices which write is
+//! missing, so a run may end anywhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,9 +22,9 @@ use crate::object::{Key, Kind, Object};
 use crate::plan::{self, Action, Decisions, FIELD_MANAGER, Step};
 use crate::{mark, rewrite, services};
 
-/// The manager of late owner references. It differs from [`FIELD_MANAGER`], whose presence says
-/// that a copy is incomplete.
-const OWNERS_MANAGER: &str = "kontiki-import-owners";
+/// The manager of what is added to a written copy. It differs from [`FIELD_MANAGER`], whose
+/// presence says that a copy is incomplete.
+const LATE_MANAGER: &str = "kontiki-import-owners";
 
 pub(crate) async fn write(client: Client, decisions: Decisions) -> anyhow::Result<()> {
     let mut writer = Writer {
@@ -68,6 +69,13 @@ struct Writer<'a> {
     failures: BTreeMap<Key, anyhow::Error>,
     /// The namespaces in which a claim has failed.
     lacking_claims: BTreeSet<Option<String>>,
+}
+
+/// What the target has after [`Writer::put`].
+struct Written {
+    uid: String,
+    /// The annotations to add. There are none if the object was left as it was.
+    marks: BTreeMap<String, String>,
 }
 
 impl<'a> Writer<'a> {
@@ -134,12 +142,12 @@ impl<'a> Writer<'a> {
 
         let mut action = step.action;
         if let Some(earlier) = &step.earlier {
-            self.start_with(earlier, &copy).await?;
+            self.start_with(earlier, &copy, &step.uid).await?;
             action = Action::Update;
         }
 
         let written = loop {
-            let error = match retry(|| self.put(&copy, action)).await {
+            let error = match retry(|| self.put(&copy, action, &step.uid)).await {
                 Ok(written) => break written,
                 Err(error) => error,
             };
@@ -152,7 +160,7 @@ impl<'a> Writer<'a> {
             }
         };
 
-        self.restore_managers(step, written.uid())
+        self.restore_managers(step, &written)
             .await
             .context("cannot restore its field managers")?;
 
@@ -162,17 +170,19 @@ impl<'a> Writer<'a> {
                 .await
                 .context("it is not established; its conditions say why")?;
         }
-        Ok(written.uid().to_owned())
+        Ok(written.uid)
     }
 
     /// Creates a StatefulSet in its earlier state, and waits until it has all its pods.
-    async fn start_with(&self, earlier: &Object, copy: &Object) -> anyhow::Result<()> {
+    async fn start_with(&self, earlier: &Object, copy: &Object, uid: &str) -> anyhow::Result<()> {
         let mut earlier = earlier.clone();
         earlier
             .metadata
             .owner_references
             .clone_from(&copy.metadata.owner_references);
-        retry(|| self.put(&earlier, Action::Create)).await?;
+        let written = retry(|| self.put(&earlier, Action::Create, uid)).await?;
+        let marks = json!({"uid": written.uid, "annotations": written.marks});
+        retry(|| self.patch(&earlier, LATE_MANAGER, &marks)).await?;
 
         // A pod that is created after the update would get the new template.
         let has_all_pods = |set: &Object| {
@@ -186,30 +196,36 @@ impl<'a> Writer<'a> {
         started.context("it keeps its old template until all its pods exist")
     }
 
-    /// Gives the copy its original's field managers. The copy's `uid` keeps the patch from hitting
-    /// a successor.
-    async fn restore_managers(&self, step: &Step, uid: &str) -> anyhow::Result<()> {
+    /// Gives the copy its original's field managers, and its marks. The copy's `uid` keeps the
+    /// patch from hitting a successor.
+    async fn restore_managers(&self, step: &Step, written: &Written) -> anyhow::Result<()> {
         // An empty list would leave the managers as they are. One empty entry clears them.
         let managers = match step.managers.as_slice() {
             [] => json!([{}]),
             managers => json!(managers),
         };
-        let patch = json!({"uid": uid, "managedFields": managers});
+        let patch =
+            json!({"uid": written.uid, "managedFields": managers, "annotations": written.marks});
 
-        match retry(|| self.patch(&step.copy, FIELD_MANAGER, &patch)).await {
+        match retry(|| self.patch(&step.copy, LATE_MANAGER, &patch)).await {
             // A workload has pruned this revision, or a Job has ended and expired.
             Err(error) if refusal(&error).is_some_and(|it| it.is_not_found()) => Ok(()),
             result => result,
         }
     }
 
-    /// Creates or updates the copy, and returns the object that the target has afterwards.
-    async fn put(&self, copy: &Object, action: Action) -> anyhow::Result<Object> {
+    /// Creates or updates the copy of the original with this `uid`.
+    async fn put(&self, copy: &Object, action: Action, uid: &str) -> anyhow::Result<Written> {
+        let marked = |stored: Object| Written {
+            uid: stored.uid().to_owned(),
+            marks: mark::of_written(&stored, uid),
+        };
+
         if action == Action::Create {
             match self.store(copy, None).await {
                 // The namespace has got its default account, or an earlier run's write has arrived.
                 Err(error) if refusal(&error).is_some_and(|it| it.is_already_exists()) => {}
-                result => return result,
+                result => return result.map(marked),
             }
         }
 
@@ -218,11 +234,21 @@ impl<'a> Writer<'a> {
             mark::is_replaceable(&present, &self.cluster),
             "the target has got another object of that name meanwhile, which stays"
         );
-        if action == Action::Complete || !plan::may_update(copy) || present.is_revision() {
-            return Ok(present);
+        let is_fixed = !plan::may_update(copy) || present.is_revision();
+        if action == Action::Complete || is_fixed || mark::has_same_version(&present, copy) {
+            return Ok(Written {
+                uid: present.uid().to_owned(),
+                marks: BTreeMap::new(),
+            });
         }
-        self.store(&rewrite::replacing(copy, &present), Some(copy.name()))
-            .await
+
+        // The plan may have waited long for the user's answer.
+        ensure!(
+            !mark::is_edited(&present, uid),
+            "it has changed in the target meanwhile, and stays as it is"
+        );
+        let update = rewrite::replacing(copy, &present);
+        self.store(&update, Some(copy.name())).await.map(marked)
     }
 
     /// Returns the references to the step's owners that the target has by now.
@@ -252,7 +278,7 @@ impl<'a> Writer<'a> {
                 "resourceVersion": present.metadata.resource_version,
                 "ownerReferences": owners,
             });
-            self.patch(&present, OWNERS_MANAGER, &patch).await
+            self.patch(&present, LATE_MANAGER, &patch).await
         };
         retry(add_missing).await.context("cannot set its owners")
     }

@@ -101,6 +101,9 @@ fn check(decisions: &Decisions, expected: &Expect) {
     for (key, reason) in &decisions.left_out {
         lines.push(format!("{reason:?}: {key}\n"));
     }
+    for (loss, keys) in &decisions.losses {
+        lines.extend(keys.iter().map(|key| format!("{}: {key}\n", loss.name())));
+    }
     expected.assert_eq(&lines.concat());
 }
 
@@ -109,6 +112,12 @@ fn applied(decisions: Decisions, target: &mut Target) {
     for mut step in decisions.steps {
         step.copy.metadata.uid = Some("new".to_owned());
         step.copy.metadata.owner_references = Some(step.owners);
+        let marks = mark::of_written(&step.copy, &step.uid);
+        step.copy
+            .metadata
+            .annotations
+            .get_or_insert_default()
+            .extend(marks);
         target.objects.insert(step.copy.key(), step.copy);
     }
 }
@@ -193,8 +202,8 @@ fn what_is_finished_deleted_or_the_clusters_own_is_left_out() {
             Create Job a/running
             Create Pod a/bare
             ConfigMap a/result: OwnerLost { owner: "Job done" }
-            CronJob a/nightly: RunsInBoth
-            Job a/running: StartsOver
+            CronJob a/nightly: Suspended
+            Job a/running: Suspended
             CustomResourceDefinition widgets.example.org: NoConversion
             Reserved: ClusterRole system:node
             Generated: ConfigMap a/kube-root-ca.crt
@@ -213,6 +222,7 @@ fn what_is_finished_deleted_or_the_clusters_own_is_left_out() {
             NotServed: PodSecurityPolicy strict
             BuiltIn: Service default/kubernetes
             Generated: ServiceAccount a/default
+            admission-rules: MutatingWebhookConfiguration cloud
         "#]],
     );
 }
@@ -266,6 +276,7 @@ fn a_namespace_brings_the_cluster_wide_objects_that_it_needs() {
         NotNeeded: Namespace b
         NotNeeded: PriorityClass low
         Admission: ValidatingAdmissionPolicyBinding for-all
+        admission-rules: ValidatingAdmissionPolicyBinding for-all
     "#]],
     );
 }
@@ -417,11 +428,15 @@ fn a_copy_has_nothing_that_the_source_has_assigned() {
         (
             "batch/Job a/j {metadata: {labels: {controller-uid: u, app: j}}, spec: {selector: {}, \
              template: {metadata: {labels: {batch.kubernetes.io/controller-uid: u}}}}}",
-            "batch/Job a/j {metadata: {labels: {app: j}}, spec: {template: {metadata: {labels: {}}}}}",
+            "batch/Job a/j {metadata: {labels: {app: j}}, spec: {suspend: true, template: {metadata: {labels: {}}}}}",
         ),
         (
             "batch/Job a/j {spec: {manualSelector: true, selector: {}}}",
-            "batch/Job a/j {spec: {manualSelector: true, selector: {}}}",
+            "batch/Job a/j {spec: {suspend: true, manualSelector: true, selector: {}}}",
+        ),
+        (
+            "batch/CronJob a/c {spec: {suspend: false}}",
+            "batch/CronJob a/c {spec: {suspend: true}}",
         ),
         (
             "Pod a/p {spec: {nodeName: first, priority: 0, hostname: p}, status: {phase: Running}}",
@@ -542,7 +557,14 @@ fn a_second_run_writes_only_what_is_new_changed_or_incomplete() {
     let unlinked = target.objects.get_mut(&key("ConfigMap", "unlinked"));
     unlinked.unwrap().metadata.owner_references = None;
     let service = target.objects.get_mut(&key("Service", "far"));
-    service.unwrap().fields["spec"]["clusterIPs"] = json!(["10.96.0.8"]);
+    let service = service.unwrap();
+    service.fields["spec"]["clusterIPs"] = json!(["10.96.0.8"]);
+    let marks = mark::of_written(service, "Service/far");
+    service
+        .metadata
+        .annotations
+        .get_or_insert_default()
+        .extend(marks);
 
     let second = first
         .replace("old", "new")
@@ -568,6 +590,93 @@ fn a_second_run_writes_only_what_is_new_changed_or_incomplete() {
 
     let service = &decisions.steps.last().unwrap().copy;
     assert_eq!(service.text("/spec/clusterIP"), Some("10.96.0.8"));
+}
+
+/// Sets a field of each object that has it.
+fn edit(objects: &mut Objects, pointer: &str, value: &Value) {
+    for field in objects
+        .values_mut()
+        .filter_map(|it| it.fields.pointer_mut(pointer))
+    {
+        field.clone_from(value);
+    }
+}
+
+#[test]
+fn a_copy_that_has_changed_in_both_clusters_is_a_conflict() {
+    let first = "
+        ConfigMap a/both {data: {edited: old, other: old}}
+        ConfigMap a/only-source {data: {other: old}}
+        ConfigMap a/only-target {data: {edited: same}}
+        Secret a/both {metadata: {resourceVersion: old}, data: {edited: same}}";
+    let (mut source, mut target) = clusters(&[], first, "");
+    applied(decide(&source, &target), &mut target);
+
+    edit(&mut target.objects, "/data/edited", &json!("in the target"));
+    source.objects = objects(&first.replace("old", "new"));
+
+    check(
+        &decide(&source, &target),
+        &expect![[r#"
+            Update ConfigMap a/only-source
+            conflicts: ConfigMap a/both
+            conflicts: Secret a/both
+        "#]],
+    );
+}
+
+#[test]
+fn winding_down_the_source_stops_nothing_in_the_target() {
+    let first = "
+        apps/Deployment a/web {spec: {replicas: 3}}
+        batch/CronJob a/nightly {spec: {suspend: false}}";
+    let (mut source, mut target) = clusters(&[], first, "");
+    applied(decide(&source, &target), &mut target);
+
+    edit(&mut source.objects, "/spec/replicas", &json!(0));
+    edit(&mut source.objects, "/spec/suspend", &json!(true));
+    edit(&mut target.objects, "/spec/suspend", &json!(false));
+    let decisions = decide(&source, &target);
+
+    check(
+        &decisions,
+        &expect![[r#"
+            Update CronJob a/nightly
+            Deployment a/web: NotScaledDown
+        "#]],
+    );
+    let copy = &decisions.steps[0].copy;
+    let update = crate::rewrite::replacing(copy, &target.objects[&copy.key()]);
+    assert_eq!(update.fields["spec"]["suspend"], false);
+}
+
+#[test]
+fn the_report_names_each_loss_and_whether_it_is_accepted() {
+    let source = "
+        PersistentVolume kept {spec: {nfs: {server: s, path: /}, persistentVolumeReclaimPolicy: Retain}}
+        PersistentVolume v {spec: {nfs: {server: s, path: /}, persistentVolumeReclaimPolicy: Delete}}
+        Pod a/migration {spec: {restartPolicy: Never}}
+        Pod a/server {spec: {restartPolicy: Always}}
+        admissionregistration.k8s.io/MutatingWebhookConfiguration defaults
+        + {webhooks: [{rules: [{resources: [certificates]}]}]}
+        admissionregistration.k8s.io/MutatingWebhookConfiguration sidecars
+        + {webhooks: [{rules: [{resources: [pods]}]}]}";
+    let mut decisions = decided(&[], source, "");
+    decisions.accepted.insert("repeated-pods".to_owned());
+
+    let report = decisions.to_string();
+
+    expect![[r#"
+        WOULD BE LOST: deletable-volumes (the source destroys their data with their claims; set the reclaim policy Retain there):
+          PersistentVolume v
+
+        Lost, as you have accepted: repeated-pods (they have not finished, and would run again in the target):
+          Pod a/migration
+
+        WOULD BE LOST: unmutated-pods (they come last, so pods start without what they add):
+          MutatingWebhookConfiguration sidecars
+    "#]]
+    .assert_eq(&report[report.find("WOULD BE LOST").unwrap()..]);
 }
 
 #[test]
