@@ -20,7 +20,8 @@ const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 
 /// A cluster whose accounts `first` and `second` may do anything.
 async fn start() -> (World, Client) {
-    let world = World::single().await;
+    // With controllers, which sign the requests.
+    let world = World::configured(1, |_| {}).await;
     let admin = world.admin(0).await;
     for name in ["first", "second"] {
         create(&admin, ACCOUNTS, json!({"metadata": {"name": name}})).await;
