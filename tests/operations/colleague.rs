@@ -256,7 +256,10 @@ fn the_own_namespace_is_open(laptop: &Machine, own: &str) {
     let scaled = DEPLOYMENT
         .replace("NAME", "web")
         .replace("replicas: 1", "replicas: 3");
-    let plan = shown(&format!("kontiki plan -f - <<'END'\n{scaled}\nEND"));
+    // She may not read the nodes, so it is unknown whether the pods fit.
+    let plan = shown(&format!(
+        "kontiki plan -f - <<'END'; test $? = 5\n{scaled}\nEND"
+    ));
     assert_eq!(plan.matches("on some node").count(), 2, "{plan}");
 }
 

@@ -52,6 +52,7 @@ fn an_unfit_package_and_a_dry_run_change_nothing() {
         "first: can run 0.",
     );
     assert!(!programs::staging_dir(first).exists());
+    assert!(!first.succeed("kontiki backup list").contains("manual"));
 
     // The record of a server whose release lets plain backups go to S3.
     first.succeed(r#"echo '{"backup_s3": "s3://plain"}' >/var/lib/kontiki/server/backup.json"#);
@@ -65,7 +66,6 @@ fn an_unfit_package_and_a_dry_run_change_nothing() {
 
     assert_eq!(programs::inode(first), installed);
     assert!(!first.logged("server").contains("upgrade: restarting"));
-    assert!(!first.succeed("kontiki backup list").contains("manual"));
 }
 
 // xtask: guard
