@@ -157,7 +157,8 @@ impl Follower {
         };
         let response = self.api.storage().kv().range(request).await;
         let response = response.map_err(StoreFailure::from)?.into_inner();
-        let store_id = response.header.map_or(0, |header| header.cluster_id);
+        let header = response.header.unwrap_or_default();
+        let store_id = header.cluster_id;
         let stored = response.kvs.first();
         let record = stored.and_then(|stored| serde_json::from_slice::<Record>(&stored.value).ok());
 
@@ -172,7 +173,9 @@ impl Follower {
             Some(record)
                 if record.store_id == store_id && !self.seen.is_past(position(&record)) =>
             {
-                if self.seen.note(position(&record)).await {
+                let is_due = self.seen.note(position(&record)).await;
+                // An idle store has nothing new to lose, and leaves its disks alone.
+                if is_due && header.revision > revision {
                     // If this fails, another server was faster, or the next check tries again.
                     let storage = self.api.storage();
                     let _ = storage
