@@ -21,8 +21,8 @@ pub(crate) struct Join {
     pub token_id: String,
 }
 
-/// The epoch in which a token admits the node. `None` unless the token's Secret, whose key in the
-/// store is `secret_key`, was created after the last deletion of the Node.
+/// The epoch in which a token admits the node. `None` if the Node has been deleted, unless the
+/// token's Secret, whose key in the store is `secret_key`, was created after that.
 pub(crate) async fn admitted_epoch(
     storage: &Storage,
     node_name: &str,
@@ -30,6 +30,9 @@ pub(crate) async fn admitted_epoch(
 ) -> Result<Option<u64>, StoreFailure> {
     let node = Target::Node(node_name.to_owned());
     let (epoch, deleted_at) = records::epoch_and_revision(storage, &node).await?;
+    if epoch == 0 {
+        return Ok(Some(epoch));
+    }
 
     let keys = storage.keys(secret_key, secret_key).await?;
     let is_newer = keys

@@ -29,7 +29,8 @@ impl Gate {
 
         let secret = self.token_secret(token_id).await?;
         let token = secret.as_ref().and_then(StoredToken::read);
-        if let Some(expires) = token.ok_or_else(ApiError::unauthorized)?.expires {
+        // An impersonated token need not exist.
+        if let Some(expires) = token.and_then(|token| token.expires) {
             let expires_s = expires.as_second().unsigned_abs();
             joins::record(self.api.storage(), node_name, token_id, expires_s).await?;
         }
