@@ -258,15 +258,13 @@ async fn an_isolated_follower_reports_no_leader() {
 
     drop(frozen);
     cluster.await_ready(follower).await;
-    assert_ne!(
-        MaintenanceClient::new(channel)
-            .status(pb::StatusRequest {})
-            .await
-            .unwrap()
-            .into_inner()
-            .leader,
-        0
-    );
+    // The thawed members may hold one more election.
+    kontiki_eventually::eventually("the follower names a leader", async || {
+        let mut maintenance = MaintenanceClient::new(channel.clone());
+        let status = maintenance.status(pb::StatusRequest {}).await.unwrap();
+        status.into_inner().leader != 0
+    })
+    .await;
 }
 
 async fn until_leaderless(channel: tonic::transport::Channel) -> pb::StatusResponse {
